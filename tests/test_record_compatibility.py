@@ -31,12 +31,20 @@ from redraft.keyspace.keyspace import KeyspaceMeta
 from redraft.keyspace.waiters import Waiter
 from redraft.node.migration import payload_elision
 from redraft.node.migration.payload_elision import Origin
-from redraft.node.transport import clock_messages, eviction_messages, handshake, outbox, slowlog_messages, watermarks
-from redraft.node.transport.clock_messages import ClockReport, ShardClockReport
-from redraft.node.transport.eviction_messages import EvictionReply, EvictionRequest, EvictionStatus
+from redraft.node.transport import handshake, outbox, watermarks
+from redraft.node.transport import messages as peer_messages
 from redraft.node.transport.handshake import Introduction
+from redraft.node.transport.messages import (
+    ClockReport,
+    EvictionReply,
+    EvictionRequest,
+    EvictionStatus,
+    ShardClockReport,
+    SlowClient,
+    SlowCommand,
+    SlowThreshold,
+)
 from redraft.node.transport.outbox import Answer, Frame, Interrupt, KeyUses, Published, ReadIndex, Request
-from redraft.node.transport.slowlog_messages import SlowClient, SlowCommand, SlowThreshold
 from redraft.node.transport.watermarks import Boot, FormerReplica, GroupWatermark, RecordedWatermark, Watermark
 from redraft.raft import membership, messages
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
@@ -68,8 +76,8 @@ from redraft.values.thresholds import Thresholds
 
 MODULES = (
     messages, membership, handshake, outbox, changes, records, table, metadata_group, keyspace, waiters, thresholds,
-    shard, image_records, snapshots, snapshot_files, watermarks, clock_messages, slowlog_messages, bulk,
-    payload_elision, eviction_messages,
+    shard, image_records, snapshots, snapshot_files, watermarks, peer_messages, bulk,
+    payload_elision,
 )  # fmt: skip
 NOT_SENT = {messages.Message, metadata_group.ProposalResult, shard.Outcome}
 """Excluded types: one is only a base class, and the others never leave their process."""

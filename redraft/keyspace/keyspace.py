@@ -114,6 +114,9 @@ class UndoLog(Protocol):
     def keeps_value(self, generation: int, key: bytes, value: object) -> bool:
         """Whether a key's current value, or an earlier state of it, will be under that key after the rollback."""
 
+    def copy_waiters(self) -> None:
+        """Set the original waiters aside before they can change."""
+
 
 class Keyspace:
     """The databases of one shard.

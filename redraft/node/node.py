@@ -20,9 +20,12 @@ from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, Index, NodeI
 from redraft.levels import NEWEST
 from redraft.node.admission.session_commands import CallContext
 from redraft.node.base.events import Event
+from redraft.node.base.shared_config import SharedConfig
 from redraft.node.clients.gather import NodeOperation, P, R
 from redraft.node.clients.incremental import Steps
+from redraft.node.clients.migrate_request import KeyMigrator, NoKeyMigrator
 from redraft.node.clients.session import Session
+from redraft.node.clients.sync_request import NoRdbExporter, RdbExporter
 from redraft.node.core import NodeCore
 from redraft.node.gateway.links import GatewayLinks
 from redraft.node.gateway.message_relay import MessageRelay
@@ -37,7 +40,6 @@ from redraft.node.loop.log_repair import LogRepair
 from redraft.node.loop.out_of_memory import OutOfMemory
 from redraft.node.loop.peer_input import PeerInput
 from redraft.node.loop.raft_timing import raft_config
-from redraft.node.loop.server_hooks import ServerHooks
 from redraft.node.loop.shutdown import GracefulShutdown
 from redraft.node.loop.tick import TickLoop
 from redraft.node.loop.timing import TimingComponents
@@ -68,6 +70,18 @@ from redraft.raft.member import RaftNode
 DEFAULT_FACTORIES = Factories()
 
 log = logging.getLogger("redraft.node")
+
+
+class ServerHooks:
+    """The server replaces these defaults at startup."""
+
+    def __init__(self) -> None:
+        self.migrate_sender: KeyMigrator = NoKeyMigrator()
+        """Sends keys to other servers (MIGRATE)."""
+        self.rdb_sender: RdbExporter = NoRdbExporter()
+        """Sends RDB files (SYNC)."""
+        self.shared_config: SharedConfig | None = None
+        """Applies CONFIG SET to the sibling processes of `--processes`."""
 
 
 class MigrationComponents:

@@ -20,7 +20,7 @@ from redraft.node.peers.clock_offsets import ClockOffsets
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.transactions.messenger import LocalSubmits
-from redraft.node.transport.clock_messages import AnyClockReport, ClockReport, ShardClockReport
+from redraft.node.transport.messages import AnyClockReport, ClockReport, ShardClockReport
 from redraft.node.transport.outbox import Outbox, ReadIndex
 from redraft.node.transport.transaction_messages import Submit, TransactionMessage
 from redraft.raft.messages import AnyMessage, Append

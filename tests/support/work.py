@@ -65,7 +65,7 @@ def counting():
         return count
 
     sys._getframe().f_trace_opcodes = True  # Python 3.12 needs this before `settrace`
-    with mock.patch.object(World, "_check", lambda _: None):
+    with mock.patch.object(World, "_check"):
         sys.settrace(count)
         try:
             yield counts

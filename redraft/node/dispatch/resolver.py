@@ -11,7 +11,7 @@ row applies:
 | `UNROUTED` | it needs the coordinator, and has not passed the shard router, which exists from now on |
 | `PAUSED`   | CLIENT PAUSE or a write stall applies; an overdue stall refuses the command |
 | `LATER`    | an earlier command of the session must finish first |
-| `COMMITTING` | a session command that could miss an acknowledged write (`early_reply`, `report_barrier`) |
+| `COMMITTING` | a session command that could miss an acknowledged write (`attempt`, `report_barrier`) |
 | `BEHIND`   | it reports on local data (INFO), and the session's writes are not yet applied locally |
 | `HERE`     | a session or node command, or a data command that this node may serve |
 | `MOVED`    | `redirect moved` sends the client to the leader (`redirect`) |

@@ -27,7 +27,7 @@ from redraft.node.clients.registry import SessionRegistry
 from redraft.node.peers.inbound import IncomingLink
 from redraft.node.replica.access.proxy_sessions import NO_LIMITS
 from redraft.node.scripts.busy_script import BusyScript, is_kill, names_function
-from redraft.node.transport.clock_messages import ClockReport
+from redraft.node.transport.messages import ClockReport
 from redraft.node.transport.outbox import Answer, Frame, Outbox, ReadIndex, Request, refusal
 from redraft.resp.encoder import encode
 from redraft.resp.parser import RequestParser

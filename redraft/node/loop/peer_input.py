@@ -21,8 +21,8 @@ from redraft.node.migration.payload_elision import PayloadElision
 from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.service import TransactionService
-from redraft.node.transport.clock_messages import ReportsByShard
 from redraft.node.transport.framing import FrameError
+from redraft.node.transport.messages import ReportsByShard
 from redraft.node.transport.outbox import Frame, ReadIndex, refusal
 from redraft.node.transport.watermarks import Watermark
 from redraft.raft.errors import DivergedError

@@ -21,7 +21,7 @@ from redraft.node.loop.timing import TimingComponents
 from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.ready_loop import Persist
-from redraft.node.transport.clock_messages import ClockReport
+from redraft.node.transport.messages import ClockReport
 from redraft.shard.shard import NO_WRITES
 
 

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from redraft.ids import NodeId
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.peers.members import Members
-from redraft.node.transport.clock_messages import ClockReport
+from redraft.node.transport.messages import ClockReport
 from redraft.shard.state_clock import MS, RemoteClock
 
 log = logging.getLogger("redraft.node")

@@ -29,7 +29,7 @@ import logging
 from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.peers.clock_offsets import SKEWED_MS, SYNCHRONIZED_MS, Span
-from redraft.node.transport.clock_messages import AnyClockReport, ClockReport, ShardClockReport
+from redraft.node.transport.messages import AnyClockReport, ClockReport, ShardClockReport
 from redraft.shard.state_clock import MS, ReplicatedClock
 
 log = logging.getLogger("redraft.node")

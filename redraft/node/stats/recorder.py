@@ -25,8 +25,8 @@ from redraft.node.stats.hot_key_tracker import HotKeyTracker
 from redraft.node.stats.latency import LatencyMonitor
 from redraft.node.stats.remote_slowlog import RemoteSlowlog
 from redraft.node.stats.slowlog import SlowLog, shortened
+from redraft.node.transport.messages import NOT_LOGGED
 from redraft.node.transport.outbox import Outbox
-from redraft.node.transport.slowlog_messages import NOT_LOGGED
 from redraft.resp.elements import is_array, replies
 from redraft.resp.reply import Status
 from redraft.shard.batch import Run

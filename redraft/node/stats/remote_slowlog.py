@@ -20,8 +20,8 @@ from redraft.node.clients.origin import Origin
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
 from redraft.node.stats.slowlog import SlowLog, client_of, shortened
+from redraft.node.transport.messages import NOT_LOGGED, SlowClient, SlowCommand, SlowlogMessage, SlowThreshold
 from redraft.node.transport.outbox import Outbox
-from redraft.node.transport.slowlog_messages import NOT_LOGGED, SlowClient, SlowCommand, SlowlogMessage, SlowThreshold
 
 
 class RemoteSlowlog:

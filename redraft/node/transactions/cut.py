@@ -1,7 +1,7 @@
 """Finds a *cut*: the log index of every shard at one instant, with no transaction prepared.
 
 A cut is a read of all shards, so it locks them wholly for one round trip and works while writes are paused. With a
-token, the replicas that were reserved under it also flush their state at that index (`flush_reservation`).
+token, the replicas that were reserved under it also flush their state at that index (`FlushReservation`).
 Only leaders and the coordinator's own replicas are certain to learn the index before they apply a later write.
 """
 

@@ -26,8 +26,7 @@ from redraft.node.transactions.repeated_searches import PROBES_PER_SEARCH, reind
 from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transactions.script_memo import ScriptMemo
 from redraft.node.transactions.sections import EXEC, MULTI
-from redraft.node.transport.probe_messages import Call
-from redraft.node.transport.transaction_messages import Section
+from redraft.node.transport.transaction_messages import Call, Section
 from redraft.shard.invocation import INTERNAL_ERROR, depends_on_machine
 from redraft.shard.script_context import LoggedCall
 from redraft.shard.trial import END_OF_UNIT, WAS_CHANGED, Trial

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Collection
 
 from redraft.keyspace.waiters import DbKey
-from redraft.node.transport.probe_messages import CopyRequest, Probed
+from redraft.node.transport.transaction_messages import CopyRequest, Probed
 
 KEY_BYTES = (4 << 10, 32 << 10, 256 << 10, 1 << 20)
 """The memory usage up to which the first probes copy a key. It then doubles, for a key that still needs guesses."""

@@ -118,7 +118,7 @@ class Operation(ABC):
 
     @property
     def may_complete_early(self) -> bool:
-        """Whether `complete` may be called before the commit is applied (`early_reply`)."""
+        """Whether `complete` may be called before the commit is applied (`attempt.may_reply_early`)."""
         return False
 
     def refuse_keys(self, shard: int, names: set[DbKey], text: str) -> None:

@@ -17,8 +17,7 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.operation import Operation
-from redraft.node.transport.probe_messages import Probe
-from redraft.node.transport.transaction_messages import Submit
+from redraft.node.transport.transaction_messages import Probe, Submit
 from redraft.shard.cold_keys import command_of, of_calls
 from redraft.slots import key_slot
 

@@ -11,7 +11,7 @@ from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.transactions.repeated_searches import is_search_step, reindex_rolled_back
 from redraft.node.transactions.shadow_keys import keys_of
-from redraft.node.transport.probe_messages import CopyRequest, Probe, Probed
+from redraft.node.transport.transaction_messages import CopyRequest, Probe, Probed
 from redraft.resp.budget import GUARANTEED_BYTES, ReplyBudget, reply_bytes
 from redraft.resp.portable import to_portable
 from redraft.shard.executor import too_large

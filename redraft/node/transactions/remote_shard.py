@@ -24,7 +24,7 @@ from redraft.keyspace.waiters import DbKey
 from redraft.node.transactions.key_copies import KeyCopies
 from redraft.node.transactions.repeated_searches import is_search_step
 from redraft.node.transactions.shadow_keys import UNKNOWN, ShadowKeys, keys_of
-from redraft.node.transport.probe_messages import Call, Probe, Probed
+from redraft.node.transport.transaction_messages import Call, Probe, Probed
 from redraft.resp.budget import SMALL_REPLY_BYTES, reply_bytes
 from redraft.resp.portable import from_portable, to_portable
 from redraft.shard.trial import END_OF_UNIT

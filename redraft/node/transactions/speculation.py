@@ -15,7 +15,7 @@ from redraft.node.transactions.footprint import keys_by_shard
 from redraft.node.transactions.lock_set import LockSet
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.remote_shard import RemoteShard
-from redraft.node.transport.probe_messages import Probed
+from redraft.node.transport.transaction_messages import Probed
 from redraft.shard.trial import Trial
 
 MAX_REPLICA_TICKS = 3

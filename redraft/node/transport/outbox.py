@@ -18,11 +18,8 @@ from msgspec import structs
 
 from redraft.cluster.metadata_group import Proposal
 from redraft.ids import FIRST_SHARD_GROUP, NO_NODE, GroupId, Index, NodeId, Term, is_gateway
-from redraft.node.transport.clock_messages import ClockReport
-from redraft.node.transport.eviction_messages import EvictionMessage
 from redraft.node.transport.framing import FrameError
-from redraft.node.transport.query_messages import QueryMessage
-from redraft.node.transport.slowlog_messages import SlowlogMessage
+from redraft.node.transport.messages import ClockReport, EvictionMessage, QueryMessage, SlowlogMessage
 from redraft.node.transport.transaction_messages import TransactionMessage, payload_bytes
 from redraft.node.transport.watermarks import Watermark
 from redraft.raft.messages import AnyMessage

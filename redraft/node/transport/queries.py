@@ -19,8 +19,8 @@ from redraft.levels import PEER_QUERIES
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.base.timers import Timer, Timers
 from redraft.node.transport.framing import FrameError
+from redraft.node.transport.messages import ONE_WAY, Query, QueryMessage, QueryReply
 from redraft.node.transport.outbox import Outbox
-from redraft.node.transport.query_messages import ONE_WAY, Query, QueryMessage, QueryReply
 
 Q = TypeVar("Q")
 A = TypeVar("A")

@@ -17,9 +17,9 @@ from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.node.base.process_info import NoProcess
 from redraft.node.base.round_robin import SHARDS_PER_POLL, RoundRobin
 from redraft.node.loop.quiescence import IDLE_TICKS, MAINTENANCE_TICKS, MIN_IDLE_TICKS
-from redraft.node.transport.clock_messages import ClockReport, ShardClockReport
 from redraft.node.transport.framing import framed
 from redraft.node.transport.keepalive import Keepalive, LeaderView, encode_keepalive
+from redraft.node.transport.messages import ClockReport, ShardClockReport
 from redraft.node.transport.outbox import Frame
 from redraft.slots import in_ranges
 from support.fleet import RAFT_TICK_MS, Fleet, say

@@ -25,7 +25,7 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.ownership import Ownership
 from redraft.levels import OWNER_EXPIRY, REDIS_8
 from redraft.node.migration.manager import MigrationManager
-from redraft.node.transport.eviction_messages import EvictionRequest
+from redraft.node.transport.messages import EvictionRequest
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import finish_moves, fleet_of_four
 

@@ -14,7 +14,7 @@ from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId
 from redraft.levels import JOINT_PROMOTION, NEWEST
 from redraft.node.placement.reconciler import Reconciler
 from redraft.node.status.members import member_statuses
-from redraft.node.transport.clock_messages import ClockReport
+from redraft.node.transport.messages import ClockReport
 from redraft.node.transport.outbox import Outbox
 from redraft.raft.log import Gap
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange

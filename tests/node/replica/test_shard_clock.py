@@ -8,7 +8,7 @@ import pytest
 
 from redraft.ids import NodeId
 from redraft.node.peers.inbound import IncomingLink
-from redraft.node.transport.clock_messages import ClockReport
+from redraft.node.transport.messages import ClockReport
 from redraft.node.transport.outbox import Frame, decode_frame
 from redraft.shard import entry
 from support.fleet import RAFT_TICK_MS, Fleet, say

@@ -11,11 +11,19 @@ from msgspec import structs
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId, Term
 from redraft.keyspace.ownership import Ownership
 from redraft.keyspace.transactions import TransactionHeader
-from redraft.node.transport.clock_messages import ClockReport
 from redraft.node.transport.framing import FrameError, framed
+from redraft.node.transport.messages import ClockReport
 from redraft.node.transport.outbox import Answer, Frame, Outbox, Request, decode_frame, encode_frame
-from redraft.node.transport.probe_messages import Probe, Probed
-from redraft.node.transport.transaction_messages import Done, Mode, Section, Submit, TransactionMessage, Vote
+from redraft.node.transport.transaction_messages import (
+    Done,
+    Mode,
+    Probe,
+    Probed,
+    Section,
+    Submit,
+    TransactionMessage,
+    Vote,
+)
 from redraft.raft.messages import Heartbeat
 from redraft.shard.entry import pack
 from redraft.slots import key_slot

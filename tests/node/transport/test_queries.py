@@ -3,8 +3,8 @@
 import pytest
 
 from redraft.node.transport.framing import FrameError
+from redraft.node.transport.messages import Query
 from redraft.node.transport.queries import QueryKind
-from redraft.node.transport.query_messages import Query
 from support.fleet import Fleet
 
 MULTIPLY = QueryKind("multiply", int, int)

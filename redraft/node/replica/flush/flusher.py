@@ -25,21 +25,21 @@ from __future__ import annotations
 
 import enum
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from redraft.errors import CorruptDataError, DiskFullError
 from redraft.ids import Index, NodeId
 from redraft.keyspace.cold.store import ColdReadError
-from redraft.keyspace.flush import Flush, large_unflushed_keys
+from redraft.keyspace.flush import Flush, RecordWriter, large_unflushed_keys
 from redraft.keyspace.page_flush import UnreadablePageError
 from redraft.node.base.events import Event
 from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.replica.access.prefetcher import Prefetcher
 from redraft.node.replica.flush.flush_queue import FlushQueue
-from redraft.node.replica.flush.flush_reservation import DeferredWriter, FlushReservation
 from redraft.node.replica.flush.image_repair import ImageRepair
 from redraft.node.replica.flush.log_retention import LogRetention, ShardLog
 from redraft.node.replica.flush.storage import ImageWriter, ShardStorage
@@ -67,6 +67,40 @@ MAX_RECLAIM_MS = 120_000
 MAX_FAILURES = 3
 NAMED_KEYS = 5
 NO_ROOM = "no disk space to flush shard {}: free disk space, or delete the large keys that were changed last"
+
+
+@dataclass(slots=True)
+class FlushReservation:
+    """A claim on a shard's next flush."""
+
+    token: bytes
+    index: int = 0
+    """The entry at which to flush; 0 until it is known."""
+
+
+class DeferredWriter(RecordWriter):
+    """Lets a flush begin before its file is opened. `target` must be set before the first record.
+
+    A reserved flusher starts no flush of its own. When it learns the index, it freezes the dirty keys at that entry,
+    which takes constant time, and writes them when its turn in the flush queue comes. The image then stays at that
+    index until the reservation ends.
+
+    This is best effort: a repair, a snapshot or a shutdown overrides it. Whoever uses the image must check its index.
+    """
+
+    target: RecordWriter
+
+    def put(self, key: bytes, value: bytes) -> None:
+        self.target.put(key, value)
+
+    def put_all(self, keys: list[bytes], values: list[bytes]) -> None:
+        self.target.put_all(keys, values)
+
+    def put_pieces(self, key: bytes, pieces: Iterable[bytes]) -> Iterator[None]:
+        return self.target.put_pieces(key, pieces)
+
+    def delete(self, key: bytes) -> None:
+        self.target.delete(key)
 
 
 class _Waiter(NamedTuple):

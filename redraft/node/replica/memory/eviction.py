@@ -26,7 +26,7 @@ from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.replica.access.watches import Watches
 from redraft.node.replica.memory.eviction_candidates import DbKey, EvictionCandidates
-from redraft.node.transport.eviction_messages import EvictionReply, EvictionRequest
+from redraft.node.transport.messages import EvictionReply, EvictionRequest
 from redraft.shard.batch import Batch
 from redraft.slots import key_slot
 

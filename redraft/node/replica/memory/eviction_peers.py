@@ -9,7 +9,7 @@ from redraft.levels import EVICTION_REQUESTS
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
-from redraft.node.transport.eviction_messages import EvictionStatus
+from redraft.node.transport.messages import EvictionStatus
 
 RESEND_MS = 1000
 STATUS_TTL_MS = 3 * RESEND_MS

@@ -27,7 +27,7 @@ from redraft.node.replica.memory.eviction_candidates import DbKey
 from redraft.node.replica.memory.eviction_hold import EvictionHold
 from redraft.node.replica.memory.eviction_peers import NO_EVICTION, EvictionPeers
 from redraft.node.replica.memory.memory_quota import MAX_EXCESS_DIVISOR, MemoryQuota, MemoryUsage
-from redraft.node.transport.eviction_messages import EvictionMessage, EvictionReply, EvictionStatus
+from redraft.node.transport.messages import EvictionMessage, EvictionReply, EvictionStatus
 
 KEYS_PER_ROUND = 64
 """The maximum number of keys chosen between checks of the time budget."""

@@ -28,7 +28,6 @@ from redraft.node.transactions.probes import run_probe
 from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transactions.sections import encode_replies
 from redraft.node.transactions.statistics import TransactionStatistics
-from redraft.node.transport.probe_messages import Probe
 from redraft.node.transport.transaction_messages import (
     Available,
     Capture,
@@ -38,6 +37,7 @@ from redraft.node.transport.transaction_messages import (
     Lock,
     Mode,
     Poll,
+    Probe,
     Release,
     Renew,
     Renewed,
