@@ -48,7 +48,7 @@ def fast_path_inputs() -> list[str]:
     return sorted(
         {
             node.attr
-            for function in nodes("node/clients/session.py")
+            for function in nodes("node/sessions/session.py")
             if isinstance(function, ast.FunctionDef) and function.name in ("_allows_fast_path", "is_resp2_subscriber")
             for node in ast.walk(function)
             if isinstance(node, ast.Attribute) and ast.unparse(node.value) == "self"
@@ -59,16 +59,16 @@ def fast_path_inputs() -> list[str]:
 def test_only_a_session_changes_its_fast_path_fields() -> None:
     fields = fast_path_inputs()
     assert {"multi", "protocol", "closed"} <= set(fields)
-    others = {field: setters(field) - {"node/clients/session.py"} for field in fields}
+    others = {field: setters(field) - {"node/sessions/session.py"} for field in fields}
     assert {field: files for field, files in others.items() if files} == {}
 
 
 @pytest.mark.parametrize(
     ("field", "owners"),
     [
-        ("blocked", {"node/clients/registry.py", "node/clients/batching.py"}),
+        ("blocked", {"node/sessions/registry.py", "node/sessions/batching.py"}),
         ("backlog", set()),
-        ("segments", {"node/clients/registry.py"}),
+        ("segments", {"node/sessions/registry.py"}),
         ("fast_path", set()),
         ("loading", {"node/lifecycle.py"}),
     ],
@@ -79,7 +79,7 @@ def test_a_field_is_set_by_its_owner_only(field: str, owners: set[str]) -> None:
 
 def test_only_the_session_package_edits_a_backlog_or_segments() -> None:
     edit = r"(?<!database)\.(backlog|segments)(\.(append|extend|pop|clear|remove|insert|rotate)| \+= |\[[^]]*\] = )"
-    assert files_with(edit) == {"node/clients/registry.py", "node/clients/session.py"}
+    assert files_with(edit) == {"node/sessions/registry.py", "node/sessions/session.py"}
 
 
 def test_a_node_is_notified_when_its_fast_path_conditions_change() -> None:
@@ -98,4 +98,4 @@ def test_only_lease_and_read_index_code_creates_a_read_permit() -> None:
 
 
 def test_sessions_come_from_the_registry_or_the_internal_factory() -> None:
-    assert files_with(r"\bSession\(") == {"node/clients/registry.py", "node/clients/internal_sessions.py"}
+    assert files_with(r"\bSession\(") == {"node/sessions/registry.py", "node/sessions/internal_sessions.py"}

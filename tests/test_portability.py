@@ -38,7 +38,7 @@ from support.processes import as_bytes
 from support.shell import Shell
 
 PACKAGE = Path(redraft.__file__).parent
-REPLICATED = ("commands", "keyspace", "rdb", "search", "shard", "values", "common", "resp", "node/search")
+REPLICATED = ("commands", "keyspace", "rdb", "search", "shard", "values", "common", "resp", "node/routing/search")
 EXACT_MATH = {
     "ceil", "copysign", "degrees", "floor", "fmod", "frexp", "fsum", "gcd", "inf", "isfinite", "isinf", "isnan",
     "ldexp", "nan", "nextafter", "pi", "prod", "sqrt", "trunc",

@@ -29,8 +29,8 @@ from redraft.keyspace import bulk, keyspace, waiters
 from redraft.keyspace.bulk import Bulk, Portion, Span
 from redraft.keyspace.keyspace import KeyspaceMeta
 from redraft.keyspace.waiters import Waiter
-from redraft.node.migration import payload_elision
-from redraft.node.migration.payload_elision import Origin
+from redraft.node.placement.migration import payload_elision
+from redraft.node.placement.migration.payload_elision import Origin
 from redraft.node.transport import handshake, outbox, watermarks
 from redraft.node.transport import messages as peer_messages
 from redraft.node.transport.handshake import Introduction

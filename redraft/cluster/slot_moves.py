@@ -1,8 +1,8 @@
 """Slot migrations as recorded in the cluster metadata.
 
-The metadata lists the requested migrations. The source shard's leader runs each one (`node.migration.task`) and records
-its end. The shards' own logs are authoritative for slot ownership (`keyspace.ownership`); the metadata is only a
-routing hint. Migrations that share a shard run in id order, and others run concurrently.
+The metadata lists the requested migrations. The source shard's leader runs each one (`node.placement.migration.task`)
+and records its end. The shards' own logs are authoritative for slot ownership (`keyspace.ownership`); the metadata is
+only a routing hint. Migrations that share a shard run in id order, and others run concurrently.
 
 The functions are pure, and repeating a request is not an error.
 

@@ -1,4 +1,5 @@
-"""The internal commands that change a shard's index definitions (`keyspace.indexes`). `node.search` logs them."""
+"""The internal commands that change a shard's index definitions (`keyspace.indexes`). `node.routing.search` logs
+them."""
 
 from __future__ import annotations
 

@@ -13,23 +13,6 @@ from redraft.node.base.events import Event
 from redraft.node.base.jobs import Jobs
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, S_co, ShardState
-from redraft.node.clients.cluster_clients import ClusterClients
-from redraft.node.clients.cursors import Cursors
-from redraft.node.clients.gather import Gatherer
-from redraft.node.clients.incremental import IncrementalRunner
-from redraft.node.clients.memory_limits import MemoryLimits
-from redraft.node.clients.pause import Pause
-from redraft.node.clients.peer_barrier import PeerBarrier
-from redraft.node.clients.pubsub import Channels
-from redraft.node.clients.pubsub_scope import PubSubScope
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.report_barrier import ReportBarrier
-from redraft.node.clients.retry_limit import RetryLimit
-from redraft.node.clients.siblings import Siblings
-from redraft.node.clients.time_slices import TimeSlices
-from redraft.node.feed.capture import EventCapture, KeyCapture
-from redraft.node.feed.notifications import Notifications
-from redraft.node.feed.shard_feed import ShardFeed
 from redraft.node.peers.amnesia import StateLossDetector
 from redraft.node.peers.bootstrap import Bootstrap
 from redraft.node.peers.clock_offsets import ClockOffsets
@@ -40,6 +23,23 @@ from redraft.node.peers.members import Members
 from redraft.node.peers.metadata_proposals import MetadataProposals
 from redraft.node.peers.outcome_inquiries import OutcomeInquiries
 from redraft.node.peers.routes import Routes
+from redraft.node.pubsub.capture import EventCapture, KeyCapture
+from redraft.node.pubsub.notifications import Notifications
+from redraft.node.pubsub.pubsub import Channels
+from redraft.node.pubsub.pubsub_scope import PubSubScope
+from redraft.node.pubsub.shard_feed import ShardFeed
+from redraft.node.sessions.cluster_clients import ClusterClients
+from redraft.node.sessions.cursors import Cursors
+from redraft.node.sessions.gather import Gatherer
+from redraft.node.sessions.incremental import IncrementalRunner
+from redraft.node.sessions.memory_limits import MemoryLimits
+from redraft.node.sessions.pause import Pause
+from redraft.node.sessions.peer_barrier import PeerBarrier
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.report_barrier import ReportBarrier
+from redraft.node.sessions.retry_limit import RetryLimit
+from redraft.node.sessions.siblings import Siblings
+from redraft.node.sessions.time_slices import TimeSlices
 from redraft.node.stats.counters import NodeStatistics
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.node.stats.request_tracer import RequestTracer

@@ -10,13 +10,13 @@ from redraft.config.settings import Settings
 from redraft.ids import FIRST_GATEWAY, FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.levels import NEWEST
 from redraft.node.base.credentials import Cluster
-from redraft.node.clients.client_ids import PREFIXES
 from redraft.node.commands.all import TABLE
 from redraft.node.commands.gateway import refuse_member_commands
 from redraft.node.gateway.description import ClusterDescription
 from redraft.node.gateway.storage import GatewayStorage
 from redraft.node.lifecycle import begin_to_serve
 from redraft.node.node import DEFAULT_FACTORIES, Node
+from redraft.node.sessions.client_ids import PREFIXES
 from redraft.node.shards.context import Factories
 from redraft.raft.messages import NON_MEMBER
 

@@ -21,20 +21,15 @@ from redraft.levels import NEWEST
 from redraft.node.admission.session_commands import CallContext
 from redraft.node.base.events import Event
 from redraft.node.base.shared_config import SharedConfig
-from redraft.node.clients.gather import NodeOperation, P, R
-from redraft.node.clients.incremental import Steps
-from redraft.node.clients.migrate_request import KeyMigrator, NoKeyMigrator
-from redraft.node.clients.session import Session
-from redraft.node.clients.sync_request import NoRdbExporter, RdbExporter
 from redraft.node.core import NodeCore
 from redraft.node.gateway.links import GatewayLinks
 from redraft.node.gateway.message_relay import MessageRelay
 from redraft.node.gateway.metadata_feed import MetadataFeed
-from redraft.node.latency.observer import StageObserver
 from redraft.node.loop.busy_input import BusyInput
 from redraft.node.loop.client_input import ClientInput
 from redraft.node.loop.disk_quota import DiskQuota
 from redraft.node.loop.disk_stall import DiskStall
+from redraft.node.loop.latency.observer import StageObserver
 from redraft.node.loop.live_settings import follow_settings
 from redraft.node.loop.log_repair import LogRepair
 from redraft.node.loop.out_of_memory import OutOfMemory
@@ -44,19 +39,24 @@ from redraft.node.loop.shutdown import GracefulShutdown
 from redraft.node.loop.tick import TickLoop
 from redraft.node.loop.timing import TimingComponents
 from redraft.node.loop.write_stall import WriteStall
-from redraft.node.migration.manager import MigrationManager
-from redraft.node.migration.payload_elision import PayloadElision
-from redraft.node.migration.slot_recovery import SlotRecovery
 from redraft.node.placement.auto_split import AutoSplit
 from redraft.node.placement.failover import Failover
 from redraft.node.placement.leader_balancer import LeaderBalancer
 from redraft.node.placement.leader_transfer import LeaderTransfers
 from redraft.node.placement.membership import Membership
+from redraft.node.placement.migration.manager import MigrationManager
+from redraft.node.placement.migration.payload_elision import PayloadElision
+from redraft.node.placement.migration.slot_recovery import SlotRecovery
 from redraft.node.placement.reconciler import Reconciler
 from redraft.node.routing.components import RoutingComponents
 from redraft.node.routing.spanning_watches import close_sub_watchers
 from redraft.node.sentinel.discovery import SentinelDiscovery
 from redraft.node.services import NodeServices
+from redraft.node.sessions.gather import NodeOperation, P, R
+from redraft.node.sessions.incremental import Steps
+from redraft.node.sessions.migrate_request import KeyMigrator, NoKeyMigrator
+from redraft.node.sessions.session import Session
+from redraft.node.sessions.sync_request import NoRdbExporter, RdbExporter
 from redraft.node.shards.builder import OpenShard, ShardBuilder
 from redraft.node.shards.context import Factories, ShardContext, Stored
 from redraft.node.tracking.service import TrackingService
@@ -396,7 +396,7 @@ class SessionContext(CallContext):
         nodes: list[NodeId] | None = None,
     ) -> Any:
         """Run an operation here and on `nodes`, by default the other processes of the caller's server, and return the
-        merged reply or a placeholder for it (`clients.gather`). An internal session gets only this node's part."""
+        merged reply or a placeholder for it (`sessions.gather`). An internal session gets only this node's part."""
         node, session = self.node, self.session
         others = [] if session.is_internal else node.clients.siblings.of(session) if nodes is None else nodes
         return node.clients.gatherer.gather(

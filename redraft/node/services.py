@@ -13,8 +13,6 @@ from redraft.node.base.events import Event
 from redraft.node.base.integrity import Integrity
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import S_co, ShardState
-from redraft.node.clients.level_wait import LevelWait
-from redraft.node.clients.script_reads import ScriptReads
 from redraft.node.core import NodeCore
 from redraft.node.replica.access.prefetcher import Prefetcher
 from redraft.node.replica.flush.flush_pacer import FlushPacer
@@ -35,6 +33,8 @@ from redraft.node.replica.min_replicas import MinReplicas
 from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.scripts.script_cache import ReceivedScripts
 from redraft.node.scripts.spanning import SpanningScripts
+from redraft.node.sessions.level_wait import LevelWait
+from redraft.node.sessions.script_reads import ScriptReads
 from redraft.shard.shard import Shard
 
 

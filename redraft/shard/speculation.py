@@ -16,7 +16,7 @@ needs no entry. An effect is counted when it is applied, and the script's other 
 * A blind write (`Command.blind_argc`) has a known reply, so it runs speculatively only if something reads the keyspace
   afterwards. Trailing blind writes are neither executed nor undone.
 * Script time is charged to each owner. The node may defer the remaining calls of an owner that has used up its time
-  slice (`node.clients.time_slices`).
+  slice (`node.sessions.time_slices`).
 * Writes are sized before execution and rejected if they do not fit in memory (`speculation_meter`). An ordinary write
   or transaction that might not fit is speculated for this reason alone, and is called *metered*.
 * A script that needs another shard raises `LeftShard`. It is rolled back, with its transaction if it is in one, and the

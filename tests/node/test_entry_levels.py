@@ -6,7 +6,7 @@ import pytest
 
 from redraft.error_codes import LEVEL_TOO_LOW, NO_LEADER
 from redraft.levels import NEWEST, REDIS_8
-from redraft.node.clients.level_wait import TIMEOUT_MS
+from redraft.node.sessions.level_wait import TIMEOUT_MS
 from redraft.resp import doubles
 from redraft.server.base_app import _follow_version
 from support.cross_shard import A, B

@@ -2,8 +2,8 @@
 
 Other keys are rewritten constantly, which would mask a lost initial copy. A canary is copied once. The destination's
 leader is often denied the source's entries meanwhile, so it cannot reconstruct elided keys
-(`node.migration.payload_elision`) and the migration must resend them. Every acknowledged canary must exist after the
-slots are transferred.
+(`node.placement.migration.payload_elision`) and the migration must resend them. Every acknowledged canary must exist
+after the slots are transferred.
 """
 
 from __future__ import annotations

@@ -12,9 +12,9 @@ from redraft.cluster.plan import next_placement
 from redraft.commands import slot_moves
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, SLOT_COUNT, GroupId, NodeId
 from redraft.levels import NEWEST, TRANSACTIONS
-from redraft.node.clients import time_slices
-from redraft.node.migration import chunks, task, throttle
+from redraft.node.placement.migration import chunks, task, throttle
 from redraft.node.replica.flush import flusher
+from redraft.node.sessions import time_slices
 from redraft.raft.messages import AnyMessage
 from redraft.slots import in_ranges, key_slot
 from sim.any_commands import DATABASES

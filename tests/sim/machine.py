@@ -28,11 +28,11 @@ from redraft.node.base.credentials import Cluster as ClusterName
 from redraft.node.base.disk_state import BACKGROUND_SYNC, INLINE_WRITE, PROBE
 from redraft.node.base.jobs import Job
 from redraft.node.base.state import ShutdownRequest
-from redraft.node.clients.session import Session
 from redraft.node.lifecycle import begin_to_serve, flush_at_stop
 from redraft.node.loop.raft_timing import raft_config
 from redraft.node.node import Node
 from redraft.node.peers.inbound import IncomingLink
+from redraft.node.sessions.session import Session
 from redraft.node.shards.context import Factories, ShardContext, Stored
 from redraft.node.shards.ready_loop import Persist
 from redraft.node.transport.handshake import Introduction

@@ -289,7 +289,7 @@ MUTATIONS = (
     ), only="late_index", profiles="light idle"),
     Mutation("bytes-left-lying", "a follower ignores a client's input that follows a read", (
         ("node/forwarding/read_index.py", "            if waited:  # else", "            if later:  # else"),
-        ("node/clients/registry.py", "if session.backlog or session.unread or session.parser.error is not None:",
+        ("node/sessions/registry.py", "if session.backlog or session.unread or session.parser.error is not None:",
          "if session.backlog:"),
     )),
     Mutation("bundles-mixed-up", "the replies of a write batch go to the wrong clients", (

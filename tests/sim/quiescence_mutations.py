@@ -39,7 +39,7 @@ QUIESCENCE_MUTATIONS = (
         ("node/loop/coalesced_heartbeats.py", "True, partial(self._unpark, group)", "True, raft.on_input"),
     ), shards=4, profiles="light idle"),
     Mutation("woken-but-not-scheduled", "an unblocked session is not scheduled to resume", (
-        ("node/clients/registry.py", "        self._schedule_wake()\n", ""),
+        ("node/sessions/registry.py", "        self._schedule_wake()\n", ""),
     )),
     Mutation("deadline-without-timer", "a new deadline does not schedule active expiry", (
         ("node/shards/context.py", "            self.active_expiry.watch()\n", "            pass\n"),

@@ -29,6 +29,6 @@ SEARCH_MUTATIONS = (
          ("node/replica/locks/table.py", "self._add_prefixes(request)", "pass"),
          shards=4),
     _bug("local-statistics", "scores use the statistics of one shard",
-         ("node/search/matches.py", "return Statistics(sum([each.documents for each in parts]), ",
+         ("node/routing/search/matches.py", "return Statistics(sum([each.documents for each in parts]), ",
           "return Statistics(parts[0].documents, ")),
 )  # fmt: skip

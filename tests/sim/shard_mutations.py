@@ -46,11 +46,11 @@ SHARD_MUTATIONS = (
          "range(len(shard_indexes))[::-1], key="),
     ), shards=3, only="crowd", profiles="light relaxed-pipelines"),
     Mutation("pool-answers-early", "a batched pipeline is answered once its first key's shard is done", (
-        ("node/clients/batching.py", "pending.isdisjoint(range(start, end))",
+        ("node/sessions/batching.py", "pending.isdisjoint(range(start, end))",
          "pending.isdisjoint([start])"),
     ), shards=3, only="crowd", profiles="light relaxed-pipelines"),
     Mutation("pool-by-the-first-client", "all clients of a pipeline batch get the first client's replies", (
-        ("node/clients/batching.py", 'b"".join(replies[start:end])',
+        ("node/sessions/batching.py", 'b"".join(replies[start:end])',
          'b"".join(replies[: end - start])'),
     ), shards=3, only="crowd", profiles="light relaxed-pipelines"),
 )  # fmt: skip

@@ -6,7 +6,7 @@ from sim.mutation import Mutation
 
 SICK_MUTATIONS = (
     Mutation("hung-follower-keeps-locks", "a coordinator keeps its locks while its own replica cannot catch up", (
-        ("node/transactions/speculation.py", "self._locks.ticks < last_tick and any(", "any("),
+        ("node/transactions/commit/speculation.py", "self._locks.ticks < last_tick and any(", "any("),
     ), scenario="hung-follower"),
     Mutation("hung-leader-keeps-idle-shard", "a node whose disk hangs keeps its links and leaderships", (
         ("node/loop/disk_stall.py", "if oldest_ms >= node.settings.node_stall_timeout:", "if False:"),

@@ -12,7 +12,7 @@ import msgspec
 
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.keyspace.cache.value_cache import NO_LIMIT
-from redraft.node.clients.session import Session
+from redraft.node.sessions.session import Session
 from redraft.node.transport.framing import FrameError, framed
 from redraft.resp.reply import OK
 from sim.dials import PeerDial

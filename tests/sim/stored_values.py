@@ -9,7 +9,7 @@ from redraft.keyspace.cold.stored_pages import StoredPages
 from redraft.keyspace.database import Database
 from redraft.keyspace.image_keys import image_key
 from redraft.keyspace.keyspace import Keyspace
-from redraft.node.migration.paged_copies import PagedCopies
+from redraft.node.placement.migration.paged_copies import PagedCopies
 from redraft.values import codec
 from redraft.values.packed import Packed, unpack
 from redraft.values.paged import header

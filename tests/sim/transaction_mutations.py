@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from sim.mutation import Mutation
 
-ATTEMPT = "node/transactions/attempt.py"
+ATTEMPT = "node/transactions/commit/attempt.py"
 PARTICIPANT = "node/transactions/participant/participant.py"
 ONE_PHASE = "node/transactions/participant/one_phase.py"
 BRANCHES = "node/transactions/participant/branches.py"
 OUTCOMES = "node/transactions/participant/outcomes.py"
-SPECULATION = "node/transactions/speculation.py"
+SPECULATION = "node/transactions/commit/speculation.py"
 TABLE = "node/replica/locks/table.py"
 GATE = "node/replica/access/lock_gate.py"
-LOCK_SET = "node/transactions/lock_set.py"
+LOCK_SET = "node/transactions/commit/lock_set.py"
 EXECUTION = "node/transactions/execution.py"
 WAITS = "node/transactions/blocking/waits.py"
 LEDGER = "keyspace/transactions.py"

@@ -11,14 +11,14 @@ from msgspec import structs
 from redraft.commands.command import Command, Reply
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.levels import BULK_MIGRATION, MOVES
-from redraft.node.clients.session import Session
 from redraft.node.dispatch.forward_request import ForwardedRequest
 from redraft.node.forwarding.forwarder import Forwarder
 from redraft.node.forwarding.read_index import ReadIndexReads
-from redraft.node.migration.manager import MigrationManager
 from redraft.node.peers.clock_offsets import ClockOffsets
+from redraft.node.placement.migration.manager import MigrationManager
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.scripts.busy_script import BusyScript
+from redraft.node.sessions.session import Session
 from redraft.node.transactions.messenger import LocalSubmits
 from redraft.node.transport.messages import AnyClockReport, ClockReport, ShardClockReport
 from redraft.node.transport.outbox import Outbox, ReadIndex

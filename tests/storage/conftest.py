@@ -19,11 +19,11 @@ import pytest
 from redraft.config.settings import Settings
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, NodeId
 from redraft.keyspace.keyspace import Keyspace
-from redraft.node.clients import time_slices
 from redraft.node.commands.all import TABLE
 from redraft.node.lifecycle import begin_to_serve
 from redraft.node.node import Node
 from redraft.node.replica.flush.flusher import Phase
+from redraft.node.sessions import time_slices
 from redraft.node.shards.context import Stored
 from redraft.node.shards.ready_loop import Persist
 from redraft.raft.messages import ConfState

@@ -11,7 +11,7 @@ from redraft.cluster.placement import first_members
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT, GroupId
 from redraft.keyspace.keyspace import Keyspace
 from redraft.levels import NEWEST
-from redraft.node.migration.throttle import MigrationThrottle
+from redraft.node.placement.migration.throttle import MigrationThrottle
 from redraft.node.shards.context import Stored
 from redraft.node.shards.ready_loop import Persist
 from redraft.raft.messages import ConfState, SnapshotMeta

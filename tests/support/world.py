@@ -21,10 +21,10 @@ from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
 from redraft.levels import NEWEST
 from redraft.node.base.jobs import Job
-from redraft.node.clients.session import Session
 from redraft.node.lifecycle import begin_to_serve
 from redraft.node.node import Node
 from redraft.node.replica.flush.storage import ImageDigest
+from redraft.node.sessions.session import Session
 from redraft.node.shards.context import Stored
 from redraft.node.shards.ready_loop import Persist
 from redraft.raft.messages import NON_MEMBER, ConfState, SnapshotMeta

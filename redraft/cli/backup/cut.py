@@ -11,7 +11,7 @@ from typing import NamedTuple, TypeVar
 from redraft.cli.backup.records import Checkpoint
 from redraft.cli.common.client import Connector, NodeClient, pairs
 from redraft.errors import EXIT_REFUSED, EXIT_UNREACHABLE, UserError
-from redraft.node.clients.sync_request import CUT_MISSED, MAX_CUT_ATTEMPTS
+from redraft.node.sessions.sync_request import CUT_MISSED, MAX_CUT_ATTEMPTS
 
 FLUSH_SECONDS = 600.0
 """A node may have to flush a large memtable before it replies."""

@@ -41,7 +41,7 @@ from redraft.cli.transfer.source import read_info
 from redraft.common.plural import counted
 from redraft.errors import EXIT_REFUSED, EXIT_UNREACHABLE, UserError
 from redraft.levels import REDIS_8
-from redraft.node.clients.sync_request import NEEDS_FORMAT
+from redraft.node.sessions.sync_request import NEEDS_FORMAT
 from redraft.rdb import file_writer
 from redraft.rdb.formats import FORMATS, REDIS_7_0, Feature, Format
 from redraft.shard.entry import pack

@@ -20,10 +20,10 @@ from redraft.errors import CommandError
 from redraft.node.admission.denials import Denials
 from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.blocked import WaitKind
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
-from redraft.node.clients.subscriptions import PATTERN
+from redraft.node.sessions.blocked import WaitKind
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import Session
+from redraft.node.sessions.subscriptions import PATTERN
 
 
 class AccessDeniedError(CommandError):

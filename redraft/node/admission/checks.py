@@ -27,8 +27,8 @@ from redraft.errors import CommandError
 from redraft.node.admission.access_control import AccessControl
 from redraft.node.admission.standalone import check_advertised
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.session import Session
 from redraft.node.replica.memory.memory_quota import MemoryQuota
+from redraft.node.sessions.session import Session
 from redraft.shard.mixed import UNLIMITED_NS, Mixed, classify
 
 RequestCheck = Callable[[Session, Command, list[bytes]], None]

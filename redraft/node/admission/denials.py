@@ -7,9 +7,9 @@ import msgspec
 from redraft.acl.permissions import Reason, Violation
 from redraft.ids import NodeId
 from redraft.node.base.state import ShardState
-from redraft.node.clients.client_info import describe
-from redraft.node.clients.session import Session
 from redraft.node.core import NodeCore
+from redraft.node.sessions.client_info import describe
+from redraft.node.sessions.session import Session
 from redraft.node.stats.acl_log import Denial
 from redraft.node.transport.queries import QueryKind
 

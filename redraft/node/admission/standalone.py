@@ -6,7 +6,7 @@ from redraft.commands.command import Command
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.session import Session
+from redraft.node.sessions.session import Session
 
 CLUSTER_DISABLED = "ERR This instance has cluster support disabled"
 

@@ -100,7 +100,7 @@ class NodeState(Generic[S_co]):
         self.shards: list[S_co] = []
         """All shards of the cluster in group order, including those without a replica on this node."""
         self.retired: frozenset[int] = frozenset()
-        """The indexes of the retired shards (`node.migration.retirement`). Set by the slot map."""
+        """The indexes of the retired shards (`node.placement.migration.retirement`). Set by the slot map."""
         self.default_index = 0
         """The index of the shard that executes commands without keys: the first with slots. Set by the slot map."""
         self.congested_groups: set[GroupId] = set()

@@ -15,10 +15,10 @@ from redraft.commands import absent, errors, parse
 from redraft.commands.command import REDIS_CATEGORIES
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
-from redraft.node.clients.gather import CHANGE, acknowledge, node_operation
 from redraft.node.commands.command import public_commands
 from redraft.node.commands.secrets import wrapped_secrets
 from redraft.node.node import Node, SessionContext
+from redraft.node.sessions.gather import CHANGE, acknowledge, node_operation
 from redraft.node.stats.acl_log import AclLog, Denial
 from redraft.resp.reply import OK, DoubleText, Map, SetReply
 

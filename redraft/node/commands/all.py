@@ -40,7 +40,7 @@ from redraft.node.commands import (
     transactions,
     wait,
 )
-from redraft.node.search import aggregate, definitions, index_info, search
+from redraft.node.routing.search import aggregate, definitions, index_info, search
 
 COMMAND_MODULES = (
     client_tracking,

@@ -18,10 +18,10 @@ from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.ids import METADATA_GROUP, GroupId, Index
 from redraft.levels import TRANSACTIONS
-from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.session import NO_REPLY, Session
-from redraft.node.clients.sync_request import CutPosition
 from redraft.node.node import Node, SessionContext
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.session import NO_REPLY, Session
+from redraft.node.sessions.sync_request import CutPosition
 from redraft.node.transactions.cut import Cut
 from redraft.raft.errors import CompactedError
 from redraft.raft.member import RaftNode

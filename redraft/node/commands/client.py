@@ -13,15 +13,15 @@ from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.levels import REDIS_8
 from redraft.node.base.shared_config import PauseChange
-from redraft.node.clients.client_filter import CAN_REDIRECT, ClientFilter, parse_filter
-from redraft.node.clients.client_info import describe
-from redraft.node.clients.gather import CHANGE, INSPECTION, acknowledge, async_node_operation, node_operation
-from redraft.node.clients.hello import checked_name
-from redraft.node.clients.incremental import Steps
-from redraft.node.clients.no_touch import set_no_touch
-from redraft.node.clients.session import NO_REPLY, ReplyMode, Session
 from redraft.node.node import Node, SessionContext
 from redraft.node.replica.access.blocking import end_early
+from redraft.node.sessions.client_filter import CAN_REDIRECT, ClientFilter, parse_filter
+from redraft.node.sessions.client_info import describe
+from redraft.node.sessions.gather import CHANGE, INSPECTION, acknowledge, async_node_operation, node_operation
+from redraft.node.sessions.hello import checked_name
+from redraft.node.sessions.incremental import Steps
+from redraft.node.sessions.no_touch import set_no_touch
+from redraft.node.sessions.session import NO_REPLY, ReplyMode, Session
 from redraft.resp.reply import OK, Verbatim
 
 _VALKEY_FILTERS = [

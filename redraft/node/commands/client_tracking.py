@@ -11,9 +11,9 @@ from redraft.commands.errors import printable
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.levels import SHARD_FEED
-from redraft.node.clients.session import NO_REPLY, Session
-from redraft.node.clients.tracking_mode import TrackingMode
 from redraft.node.node import Node, SessionContext
+from redraft.node.sessions.session import NO_REPLY, Session
+from redraft.node.sessions.tracking_mode import TrackingMode
 from redraft.resp.reply import OK, Map, SetReply
 
 _NO_TARGET = "ERR The client ID you want redirect to does not exist"

@@ -21,11 +21,11 @@ from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, SLOT_COUNT, NodeId
 from redraft.node.admission.redirect import host_and_port, member_name
-from redraft.node.clients.session import NO_REPLY
 from redraft.node.dispatch.forward_request import ForwardedRequest
 from redraft.node.node import Node, SessionContext
 from redraft.node.peers.fencing import PING_INTERVAL_MS
 from redraft.node.placement.membership import LEADERS_ARE_BALANCED
+from redraft.node.sessions.session import NO_REPLY
 from redraft.node.shards.context import ShardContext
 from redraft.node.status.replication import followed_shard
 from redraft.resp.reply import OK, Map, Verbatim

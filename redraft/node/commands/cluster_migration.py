@@ -1,4 +1,4 @@
-"""Redis 8.4's CLUSTER MIGRATION (Redis: cluster_asm.c), implemented on `node/migration/manager.py`.
+"""Redis 8.4's CLUSTER MIGRATION (Redis: cluster_asm.c), implemented on `node/placement/migration/manager.py`.
 
 IMPORT moves slots to the first shard that the receiving node leads. Any node can list or cancel any task. Task ids
 derive from the cluster id and the migration number, so all nodes agree on them. Migrations retry after failures, so a

@@ -16,8 +16,8 @@ from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace.slot_counts import COUNTED_KEYS
-from redraft.node.clients.incremental import Steps
 from redraft.node.node import Node, SessionContext
+from redraft.node.sessions.incremental import Steps
 from redraft.resp.reply import Map
 from redraft.slots import key_slot
 

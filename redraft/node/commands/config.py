@@ -15,10 +15,10 @@ from redraft.config.options import FOR_CONFIG
 from redraft.config.scalar_types import Secret
 from redraft.errors import CommandError
 from redraft.node.base.shared_config import ConfigRequest, RewriteConfig, SetConfig
-from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.gather import CHANGE, acknowledge, node_operation
-from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.node import Node, SessionContext
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.gather import CHANGE, acknowledge, node_operation
+from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.node.users.editor import Edit
 from redraft.resp.reply import OK, Map
 

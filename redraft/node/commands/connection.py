@@ -9,9 +9,9 @@ from redraft.commands import errors, parse
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.node.admission.redirect import server_mode
-from redraft.node.clients.hello import check_authenticated, checked_name, parse_hello
-from redraft.node.clients.session import NO_REPLY, ReplyMode
 from redraft.node.node import SessionContext
+from redraft.node.sessions.hello import check_authenticated, checked_name, parse_hello
+from redraft.node.sessions.session import NO_REPLY, ReplyMode
 from redraft.node.status.replication import reported_master
 from redraft.resp.reply import OK, PONG, Map, Status
 

@@ -12,10 +12,10 @@ from redraft.commands.command import Reply
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.levels import JSON_AND_SEARCH
-from redraft.node.clients.cursors import is_owner
-from redraft.node.clients.gather import CHANGE, node_operation
 from redraft.node.node import Node, SessionContext
-from redraft.node.search.aggregate import cursor_count, result_of
+from redraft.node.routing.search.aggregate import cursor_count, result_of
+from redraft.node.sessions.cursors import is_owner
+from redraft.node.sessions.gather import CHANGE, node_operation
 from redraft.resp.reply import OK
 
 _cursor = partial(command, group="search", since="8.0.0", acl="search read", level=JSON_AND_SEARCH, traits="in_place")

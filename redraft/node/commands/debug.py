@@ -25,8 +25,11 @@ from redraft.config import scalar_types
 from redraft.errors import CommandError
 from redraft.keyspace.database import Database
 from redraft.node.base.slot_map import FROZEN
-from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.gather import (
+from redraft.node.commands.client import pause_clients
+from redraft.node.node import Node, SessionContext
+from redraft.node.routing.bulk_writer import write_all
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.gather import (
     CHANGE,
     DISK_WORK,
     FAILURE,
@@ -35,10 +38,7 @@ from redraft.node.clients.gather import (
     async_node_operation,
     node_operation,
 )
-from redraft.node.clients.session import NO_REPLY, Session
-from redraft.node.commands.client import pause_clients
-from redraft.node.node import Node, SessionContext
-from redraft.node.routing.bulk_writer import write_all
+from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.node.shards.context import ShardContext
 from redraft.resp.reply import (
     NIL_ARRAY,

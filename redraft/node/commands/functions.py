@@ -13,9 +13,9 @@ from redraft.commands.table import command, container
 from redraft.common.glob import matcher
 from redraft.errors import CommandError
 from redraft.levels import SCRIPTS
-from redraft.node.clients.gather import INSPECTION, node_operation
 from redraft.node.commands.scripting import KEYS, SCRIPT_FLAGS, check_flush_mode, kill_script, runner_of, scripts_of
 from redraft.node.node import Node, SessionContext
+from redraft.node.sessions.gather import INSPECTION, node_operation
 from redraft.node.status import totals
 from redraft.rdb import functions as payloads
 from redraft.rdb.errors import PayloadError

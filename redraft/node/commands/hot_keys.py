@@ -10,8 +10,8 @@ from redraft.commands import errors, parse
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT
-from redraft.node.clients.gather import CHANGE, node_operation
 from redraft.node.node import Node, SessionContext
+from redraft.node.sessions.gather import CHANGE, node_operation
 from redraft.node.stats.hot_key_tracker import HotKeyReport
 from redraft.resp.reply import OK, Map
 from redraft.shard.hot_keys import HotKeyOptions, merge_metrics

@@ -24,12 +24,12 @@ from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.node.admission.redirect import host_and_port, server_mode
 from redraft.node.admission.standalone import is_cluster_enabled
-from redraft.node.clients.client_info import SESSION_BYTES
-from redraft.node.clients.gather import node_operation
-from redraft.node.clients.session import Session
-from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD
 from redraft.node.node import Node, SessionContext
 from redraft.node.sentinel.link import sentinel_sessions
+from redraft.node.sessions.client_info import SESSION_BYTES
+from redraft.node.sessions.gather import node_operation
+from redraft.node.sessions.session import Session
+from redraft.node.sessions.subscriptions import NAMED, PATTERN, SHARD
 from redraft.node.stats.command_stats import CommandCounts, command_counts, commandstats, latencystats, merge_counts
 from redraft.node.stats.counters import TICK_BUCKETS
 from redraft.node.status import info_sections, replication, totals, value_cache

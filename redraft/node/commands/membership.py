@@ -18,10 +18,10 @@ from redraft.common.addresses import split_address
 from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.levels import FIRST, PEER_QUERIES
-from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.session import NO_REPLY
 from redraft.node.node import SessionContext
 from redraft.node.replica.flush.storage import ImageDigest
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.session import NO_REPLY
 from redraft.node.status.cluster_view import gather_view, node_report, visible_keys
 from redraft.node.status.members import member_statuses
 from redraft.node.status.raft_summary import raft_summary

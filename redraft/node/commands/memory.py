@@ -12,9 +12,9 @@ import msgspec
 
 from redraft.commands.table import command
 from redraft.keyspace.sizes import DEADLINE_BYTES, DICT_ENTRY_BYTES, INDEX_ENTRY_BYTES
-from redraft.node.clients.gather import CHANGE, acknowledge, async_node_operation, node_operation
 from redraft.node.commands.info import memory as memory_section
 from redraft.node.node import Node, SessionContext
+from redraft.node.sessions.gather import CHANGE, acknowledge, async_node_operation, node_operation
 from redraft.node.status import totals, value_cache
 from redraft.node.status.info_merge import Lines, ReplicaKeys, database_totals, merge_fields, replica_keys
 from redraft.node.status.memory_fields import derive_fields, human

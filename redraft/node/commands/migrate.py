@@ -9,10 +9,10 @@ from redraft.commands.key_finders import MigrateFinder
 from redraft.commands.options import MIGRATE_OPTIONS, options
 from redraft.commands.table import command
 from redraft.errors import CommandError
-from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.migrate_request import parse_migrate
-from redraft.node.clients.session import NO_REPLY
 from redraft.node.node import SessionContext
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.migrate_request import parse_migrate
+from redraft.node.sessions.session import NO_REPLY
 
 _IN_TRANSACTION = "ERR MIGRATE cannot run in a transaction because it waits for another server"
 

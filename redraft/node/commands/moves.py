@@ -1,4 +1,4 @@
-"""REDRAFT subcommands that migrate slots between shards (see `node/migration/manager.py`)."""
+"""REDRAFT subcommands that migrate slots between shards (see `node/placement/migration/manager.py`)."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ from redraft.keyspace.bulk import estimated_bytes
 from redraft.keyspace.sizes import KEY_BYTES
 from redraft.keyspace.slot_counts import COUNTED_KEYS
 from redraft.levels import MOVES
-from redraft.node.clients.incremental import Steps
 from redraft.node.commands.plans import submit_plan
-from redraft.node.migration.manager import MigrationManager
 from redraft.node.node import Node, SessionContext
+from redraft.node.placement.migration.manager import MigrationManager
+from redraft.node.sessions.incremental import Steps
 from redraft.node.shards.context import ShardContext
 from redraft.resp.reply import Map
 from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_of

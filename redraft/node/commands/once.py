@@ -17,10 +17,10 @@ from redraft.commands.table import TABLE, command
 from redraft.errors import CommandError
 from redraft.keyspace import idempotency
 from redraft.levels import IDEMPOTENT_WRITES
-from redraft.node.clients.session import Session
 from redraft.node.commands.scripting import scripts_of
 from redraft.node.commands.secrets import wrapped_secrets
 from redraft.node.replica.min_replicas import needs_replicas
+from redraft.node.sessions.session import Session
 from redraft.resp.encoder import encode
 from redraft.shard.script_context import ScriptContext
 from redraft.slots import key_slot

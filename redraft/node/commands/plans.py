@@ -11,8 +11,8 @@ from typing import Any, TypeVar
 
 from redraft.cluster.slot_moves import CancelMove, MoveSlots, SplitShard
 from redraft.errors import CommandError
-from redraft.node.clients.session import NO_REPLY
 from redraft.node.node import SessionContext
+from redraft.node.sessions.session import NO_REPLY
 
 _Change = TypeVar("_Change", SplitShard, MoveSlots, CancelMove)
 _Answer = list[int] | int

@@ -16,8 +16,8 @@ import msgspec
 from redraft.commands.table import command
 from redraft.ids import GroupId, Index, NodeId
 from redraft.keyspace.transactions import Prepared
-from redraft.node.clients.gather import node_operation
 from redraft.node.node import Node, SessionContext
+from redraft.node.sessions.gather import node_operation
 from redraft.node.shards.context import ShardContext
 from redraft.node.status.transactions import age_ms, undecided_ages_ms
 from redraft.resp.reply import Map

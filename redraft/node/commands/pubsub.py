@@ -9,10 +9,10 @@ from typing import Any
 from redraft.commands import errors
 from redraft.commands.table import command, container
 from redraft.common.glob import matcher
-from redraft.node.clients.peer_counts import Scope
-from redraft.node.clients.session import ReplyMode
-from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD, ChannelKind
 from redraft.node.node import SessionContext
+from redraft.node.sessions.peer_counts import Scope
+from redraft.node.sessions.session import ReplyMode
+from redraft.node.sessions.subscriptions import NAMED, PATTERN, SHARD, ChannelKind
 from redraft.resp.reply import Push, Pushes
 
 _subscription_command = partial(

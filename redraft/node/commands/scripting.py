@@ -10,10 +10,10 @@ from redraft.commands.key_finders import numkeys_at
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.levels import REDIS_8, SCRIPTS, TRANSACTIONS
-from redraft.node.clients.session import NO_REPLY
 from redraft.node.node import SessionContext
 from redraft.node.scripts.runner import Scripts
-from redraft.node.transactions.script_context import CrossShardContext
+from redraft.node.sessions.session import NO_REPLY
+from redraft.node.transactions.prediction.script_context import CrossShardContext
 from redraft.resp.reply import OK
 from redraft.shard.script_context import ScriptContext
 from redraft.shard.speculation import Speculator

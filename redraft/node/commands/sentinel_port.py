@@ -18,16 +18,16 @@ from redraft.commands.command import Handler
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import WHILE_SUBSCRIBED
 from redraft.errors import CommandError
-from redraft.node.clients.client_info import describe
-from redraft.node.clients.hello import HELLO_NEEDS_AUTH, checked_name, parse_hello
-from redraft.node.clients.session import NO_REPLY, Session
-from redraft.node.clients.subscriptions import NAMED, PATTERN, ChannelKind
 from redraft.node.commands.all import TABLE
 from redraft.node.commands.connection import AUTH_WITHOUT_PASSWORD
 from redraft.node.commands.info import SECTIONS, format_sections
 from redraft.node.commands.sentinel import sentinel_section
 from redraft.node.node import Node, SessionContext
 from redraft.node.sentinel.link import SentinelLink, sentinel_sessions
+from redraft.node.sessions.client_info import describe
+from redraft.node.sessions.hello import HELLO_NEEDS_AUTH, checked_name, parse_hello
+from redraft.node.sessions.session import NO_REPLY, Session
+from redraft.node.sessions.subscriptions import NAMED, PATTERN, ChannelKind
 from redraft.resp.reply import OK, Map, Pushes, Verbatim
 from redraft.shard.invocation import INTERNAL_ERROR, depends_on_machine
 

@@ -16,8 +16,10 @@ from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.node.admission.redirect import host_and_port
 from redraft.node.base.state import ShutdownRequest
-from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.gather import (
+from redraft.node.commands.secrets import subcommand_arguments
+from redraft.node.node import Node, SessionContext
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.gather import (
     CHANGE,
     DISK_WORK,
     FAILURE,
@@ -26,9 +28,7 @@ from redraft.node.clients.gather import (
     async_node_operation,
     node_operation,
 )
-from redraft.node.clients.session import NO_REPLY
-from redraft.node.commands.secrets import subcommand_arguments
-from redraft.node.node import Node, SessionContext
+from redraft.node.sessions.session import NO_REPLY
 from redraft.node.status import replication, totals
 from redraft.node.status.modules import module_versions
 from redraft.resp.reply import Map, Status, Verbatim

@@ -10,9 +10,9 @@ from typing import Any
 from redraft.commands import errors, parse
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
-from redraft.node.clients.client_ids import ID_LIMIT
-from redraft.node.clients.gather import CHANGE, acknowledge, node_operation
 from redraft.node.node import Node, SessionContext
+from redraft.node.sessions.client_ids import ID_LIMIT
+from redraft.node.sessions.gather import CHANGE, acknowledge, node_operation
 from redraft.node.stats.command_stats import CommandCounts, command_counts, histogram, merge_counts
 from redraft.node.stats.latency import Event, Report, merge_reports
 from redraft.node.stats.latency_graph import graph

@@ -15,11 +15,11 @@ from redraft.commands.errors import SYNTAX
 from redraft.commands.table import command
 from redraft.error_codes import NO_REPLICAS
 from redraft.errors import CommandError
-from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.session import NO_REPLY, Session
-from redraft.node.clients.sync_request import RdbContents
 from redraft.node.commands.changes import parse_cut
 from redraft.node.node import Node, SessionContext
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.session import NO_REPLY, Session
+from redraft.node.sessions.sync_request import RdbContents
 from redraft.node.shards.context import ShardContext
 from redraft.node.status import replication
 from redraft.rdb.formats import FORMATS, REDIS_7_0

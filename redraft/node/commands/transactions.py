@@ -11,9 +11,9 @@ from typing import Any
 from redraft.commands import errors
 from redraft.commands.table import command
 from redraft.errors import CommandError
-from redraft.node.clients.session import NO_REPLY
 from redraft.node.commands.debug import sleep_first
 from redraft.node.node import SessionContext
+from redraft.node.sessions.session import NO_REPLY
 from redraft.resp.reply import OK
 
 _FLAGS = "noscript loading stale fast allow_busy"

@@ -8,9 +8,9 @@ import msgspec
 
 from redraft.commands.command import Command
 from redraft.ids import NO_NODE, NodeId, Term
-from redraft.node.clients.batching import SharedBatch
-from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.dispatch.transaction_plan import TransactionPlan
+from redraft.node.sessions.batching import SharedBatch
+from redraft.node.sessions.session import NO_REPLY, Session
 
 NO_TARGET = (NO_NODE, Term(0), 0)
 

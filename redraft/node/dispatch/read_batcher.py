@@ -16,10 +16,10 @@ from redraft.commands.command import Command
 from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.state import ShardState
-from redraft.node.clients.batching import BatchKey, check_batched, replies_by_client
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
 from redraft.node.core import NodeCore
+from redraft.node.sessions.batching import BatchKey, check_batched, replies_by_client
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import Session
 from redraft.node.shard_services import ShardServices
 from redraft.resp.encoder import encode_each
 

@@ -19,18 +19,18 @@ from redraft.node.admission.session_commands import SessionCommands
 from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.exec_undo import ConnectionState
-from redraft.node.clients.pubsub import Channels, kind_of
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.forward_request import ForwardedRequest
 from redraft.node.dispatch.resolver import Destination, Resolver
 from redraft.node.dispatch.transaction_plan import Queued, TransactionPlan, database_after
+from redraft.node.pubsub.pubsub import Channels, kind_of
 from redraft.node.replica.access.shard_access import ShardAccess
 from redraft.node.replica.access.watches import Watches
 from redraft.node.replica.memory.write_quota import Verdict, WriteQuota
 from redraft.node.scripts.runner import Scripts
+from redraft.node.sessions.exec_undo import ConnectionState
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard.batch import NEVER_MS, KnownAnswer, Transaction, TransactionStep

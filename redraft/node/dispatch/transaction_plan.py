@@ -20,8 +20,8 @@ from redraft.commands.command import Command
 from redraft.commands.table import CanonicalName
 from redraft.commands.traits import PUBLISHES, SELECTS, SETS_PROTOCOL
 from redraft.errors import CommandError
-from redraft.node.clients.hello import protocol_after
-from redraft.node.clients.session import Session
+from redraft.node.sessions.hello import protocol_after
+from redraft.node.sessions.session import Session
 from redraft.resp.elements import array, elements, is_array
 
 if TYPE_CHECKING:

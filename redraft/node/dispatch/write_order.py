@@ -1,4 +1,4 @@
-"""Identifies the failures that start a write refusal (`node.clients.write_refusal`), and the calls that it rejects."""
+"""Identifies the failures that start a write refusal (`node.sessions.write_refusal`), and the calls that it rejects."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from redraft.commands.traits import EXECUTES_QUEUE, WATCHES
 from redraft.error_codes import EARLIER_WRITE_FAILED, NO_LEADER
 from redraft.errors import CommandError
 from redraft.levels import KEY_LOCKS
-from redraft.node.clients.pause import changes_data
-from redraft.node.clients.session import Session
-from redraft.node.clients.write_refusal import CLUSTER_DOWN, is_cluster_down
 from redraft.node.dispatch.forward_request import ForwardedRequest
+from redraft.node.sessions.pause import changes_data
+from redraft.node.sessions.session import Session
+from redraft.node.sessions.write_refusal import CLUSTER_DOWN, is_cluster_down
 from redraft.resp.elements import split_replies
 
 _ENCODED = b"-" + CLUSTER_DOWN.encode()

@@ -22,11 +22,11 @@ from redraft.commands.table import CommandTable
 from redraft.commands.traits import UNWATCHES
 from redraft.errors import CommandError
 from redraft.ids import FIRST_SHARD_GROUP, NodeId
-from redraft.node.clients.gather import Gatherer
-from redraft.node.clients.registry import SessionRegistry
 from redraft.node.peers.inbound import IncomingLink
 from redraft.node.replica.access.proxy_sessions import NO_LIMITS
 from redraft.node.scripts.busy_script import BusyScript, is_kill, names_function
+from redraft.node.sessions.gather import Gatherer
+from redraft.node.sessions.registry import SessionRegistry
 from redraft.node.transport.messages import ClockReport
 from redraft.node.transport.outbox import Answer, Frame, Outbox, ReadIndex, Request, refusal
 from redraft.resp.encoder import encode

@@ -11,8 +11,6 @@ from __future__ import annotations
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import STATELESS, UNWATCHES, WATCHES
 from redraft.node.base.state import ShardState
-from redraft.node.clients.session import ReplyMode, Session
-from redraft.node.clients.time_slices import CHECK_INTERVAL_NS, walk_ns
 from redraft.node.dispatch.components import ShardDispatch
 from redraft.node.dispatch.dispatcher import REPLIES_PER_CHECK, skip
 from redraft.node.dispatch.forward_request import ForwardedRequest
@@ -21,6 +19,8 @@ from redraft.node.forwarding.forwarder import Forwarder, may_wait
 from redraft.node.forwarding.read_index import ReadIndexReads
 from redraft.node.forwarding.write_batcher import WriteBatcher
 from redraft.node.services import NodeServices
+from redraft.node.sessions.session import ReplyMode, Session
+from redraft.node.sessions.time_slices import CHECK_INTERVAL_NS, walk_ns
 from redraft.shard.mixed import BEGIN, EXEC, Mixed
 
 GROUPABLE_WITH = {

@@ -14,8 +14,8 @@ from redraft.commands.command import Command
 from redraft.commands.table import CommandTable
 from redraft.levels import USERS
 from redraft.node.admission.access_control import AccessControl
-from redraft.node.clients.session import Session
 from redraft.node.dispatch.forward_request import ForwardedRequest
+from redraft.node.sessions.session import Session
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.outbox import Request
 from redraft.shard.entry import pack_all

@@ -46,11 +46,6 @@ from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.state import ShardState
 from redraft.node.base.wait_limit import wait_limit_ms
-from redraft.node.clients.batching import encode_returned, returned_positions
-from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.no_touch import NO_TOUCH_FLAG
-from redraft.node.clients.origin import SessionKind
-from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.dispatch.components import ShardDispatch
 from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
 from redraft.node.dispatch.transaction_plan import TransactionPlan, requeued
@@ -61,6 +56,11 @@ from redraft.node.peers.outcome_inquiries import Inquiry
 from redraft.node.replica.access.blocking import FOLLOW_MS, TOKEN_BITS, BlockedCall
 from redraft.node.scripts.busy_script import is_kill
 from redraft.node.services import NodeServices
+from redraft.node.sessions.batching import encode_returned, returned_positions
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.no_touch import NO_TOUCH_FLAG
+from redraft.node.sessions.origin import SessionKind
+from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.outbox import Answer, AnswerKind, Interrupt, Request
 from redraft.raft.ready import ReadState

@@ -28,13 +28,13 @@ from redraft.errors import CommandError
 from redraft.ids import Index, NodeId, Term
 from redraft.node.base.read_permit import ALWAYS, PermitKind, ReadPermit
 from redraft.node.base.state import ShardState
-from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
 from redraft.node.core import NodeCore
 from redraft.node.dispatch.components import ShardDispatch
 from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
 from redraft.node.dispatch.read_batcher import PendingReads
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import Session
 from redraft.node.transport.outbox import ReadIndex
 from redraft.raft.messages import AnyMessage, Append, Heartbeat
 from redraft.raft.ready import ReadState

@@ -26,9 +26,6 @@ from redraft.errors import CommandError, CorruptDataError
 from redraft.ids import NodeId
 from redraft.keyspace.reply_cache import RequestId
 from redraft.node.base.state import ShardState
-from redraft.node.clients.no_touch import set_no_touch
-from redraft.node.clients.recording import Recording
-from redraft.node.clients.session import ReplyMode, Segment, Session
 from redraft.node.dispatch.components import ShardDispatch
 from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC
 from redraft.node.forwarding.forwarded_rights import adopt_rights
@@ -38,6 +35,9 @@ from redraft.node.replica.access.blocking import end_early
 from redraft.node.replica.access.proxy_sessions import NO_LIMITS
 from redraft.node.replica.access.shard_access import WaitReceiver
 from redraft.node.services import NodeServices
+from redraft.node.sessions.no_touch import set_no_touch
+from redraft.node.sessions.recording import Recording
+from redraft.node.sessions.session import ReplyMode, Segment, Session
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.outbox import Answer, Interrupt, Request, refusal
 from redraft.resp.elements import count_replies, replies

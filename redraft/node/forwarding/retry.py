@@ -17,13 +17,13 @@ from collections.abc import Container, Iterator, Sequence
 from redraft.commands.command import Command
 from redraft.commands.table import CommandTable
 from redraft.levels import EXACTLY_ONCE
-from redraft.node.clients.origin import SessionKind
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.retry_limit import RetryLimit
-from redraft.node.clients.session import Segment, Session
 from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC, requeued
 from redraft.node.replica.access.proxy_sessions import ProxySessions
 from redraft.node.scripts.handover import Handover
+from redraft.node.sessions.origin import SessionKind
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.retry_limit import RetryLimit
+from redraft.node.sessions.session import Segment, Session
 from redraft.resp.encoder import encode_all
 from redraft.resp.reply import OK, QUEUED
 from redraft.shard.batch import (

@@ -25,15 +25,15 @@ from collections.abc import Callable
 from redraft.commands.command import Command
 from redraft.ids import NodeId, Term
 from redraft.node.base.state import ShardState
-from redraft.node.clients.batching import SharedBatch, check_batched, returned_positions
-from redraft.node.clients.internal_sessions import new_internal_session
-from redraft.node.clients.no_touch import NO_TOUCH_FLAG
-from redraft.node.clients.origin import Origin, SessionKind
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
 from redraft.node.core import NodeCore
 from redraft.node.dispatch.components import ShardDispatch
 from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
+from redraft.node.sessions.batching import SharedBatch, check_batched, returned_positions
+from redraft.node.sessions.internal_sessions import new_internal_session
+from redraft.node.sessions.no_touch import NO_TOUCH_FLAG
+from redraft.node.sessions.origin import Origin, SessionKind
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import Session
 from redraft.resp.elements import split_replies
 from redraft.resp.encoder import ENCODED_OK
 from redraft.shard.mixed import BEGIN, END

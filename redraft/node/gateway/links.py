@@ -13,10 +13,10 @@ from collections.abc import Callable
 
 from redraft.ids import NodeId, is_gateway
 from redraft.node.base.events import Event
-from redraft.node.clients.session import Session
 from redraft.node.peers.inbound import IncomingLink
 from redraft.node.peers.routes import MIN_PONG_TIMEOUT_TICKS
 from redraft.node.services import NodeServices
+from redraft.node.sessions.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.transport.framing import frame_header
 from redraft.node.transport.outbox import Frame

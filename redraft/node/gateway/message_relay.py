@@ -13,7 +13,7 @@ from functools import partial
 from msgspec import structs
 
 from redraft.ids import NodeId
-from redraft.node.clients.pubsub_order import HOLD_NS
+from redraft.node.pubsub.pubsub_order import HOLD_NS
 from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
 from redraft.node.transport.outbox import Published

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from redraft.node.base.read_permit import ReadPermit
-from redraft.node.clients import time_slices
-from redraft.node.clients.session import Session
 from redraft.node.routing.shard_router import ShardRouter
 from redraft.node.services import NodeServices
+from redraft.node.sessions import time_slices
+from redraft.node.sessions.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.tracking.gate import Gate
 

@@ -17,7 +17,7 @@ from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NodeId, Term, group_n
 from redraft.node.gateway.message_relay import MessageRelay
 from redraft.node.loop.commit_demand import CommitDemand
 from redraft.node.loop.timing import TimingComponents
-from redraft.node.migration.payload_elision import PayloadElision
+from redraft.node.placement.migration.payload_elision import PayloadElision
 from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.service import TransactionService

@@ -37,12 +37,12 @@ from redraft.errors import CommandError
 from redraft.ids import NodeId, is_gateway
 from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.peers.bootstrap import Bootstrap
 from redraft.node.peers.inbound import FRESH_NS, InboundLinks, IncomingLink, KeepaliveLink
 from redraft.node.peers.members import Members
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.node.transport.handshake import REFUSED, RELAY, Introduction, decode_introduction
 from redraft.node.transport.link_state import Hello, Link
 from redraft.node.transport.liveness import Liveness

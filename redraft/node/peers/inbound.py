@@ -11,8 +11,8 @@ from msgspec import structs
 from redraft.ids import NodeId
 from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import Session
 from redraft.node.transport.framing import FrameDecoder, FrameError
 from redraft.node.transport.keepalive import MAX_KEEPALIVE_BYTES, Keepalive, KeepaliveError, decode_keepalive
 from redraft.node.transport.link_state import Link

@@ -21,10 +21,10 @@ from redraft.error_codes import ALREADY_VOTER, CHANGE_TIMED_OUT, NO_QUORUM, NOT_
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, GroupId, NodeId, group_name
 from redraft.levels import INCARNATIONS
-from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.core import NodeCore
 from redraft.node.placement.reconciler import Reconciler
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.node.shards.context import ShardContext
 from redraft.raft.errors import NotLeaderError, RaftError
 from redraft.raft.member import RaftNode

@@ -17,10 +17,10 @@ from redraft.commands.blocking_pops import with_remaining_timeout
 from redraft.commands.command import Reply
 from redraft.common.clock import Clock
 from redraft.errors import CommandError
-from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.origin import SessionKind
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Session
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.origin import SessionKind
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.raft.member import RaftNode
 
 

@@ -14,9 +14,9 @@ In particular:
 * `expiry` and `eviction` delete keys only through this log.
 * `memory_quota` admits or rejects writes. A rejection changes nothing and reveals no data; a deposed leader rejects on
   stale statistics until it steps down.
-* `node.migration` also writes to the destination's log. But the destination owns the slots only after this log has
-  committed their seal in this term, and it rejects attempts from earlier terms. Cleanup after a migration depends on
-  the state when its entry is applied.
+* `node.placement.migration` also writes to the destination's log. But the destination owns the slots only after this
+  log has committed their seal in this term, and it rejects attempts from earlier terms. Cleanup after a migration
+  depends on the state when its entry is applied.
 * `slot_recovery` depends only on slot ownership, which nothing else changes during a recovery.
 * `leader_balancer` transfers leadership through Raft, which ignores stale terms.
 * `auto_split` proposes to the metadata group, which validates the request against its own state.

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from redraft.node.base.slot_map import SlotMap
-from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.routing.scatter_gather import ScatterGather
+from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.resp.encoder import ENCODED_OK
 from redraft.resp.reply import OK
 from redraft.slots import key_slot

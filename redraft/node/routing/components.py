@@ -6,13 +6,13 @@ from functools import partial
 
 from redraft.ids import SLOT_COUNT
 from redraft.node.base.events import Event
-from redraft.node.clients.session import Session
 from redraft.node.routing.cross_shard import CrossShardRequests
 from redraft.node.routing.handed_over import submit_handed_over
 from redraft.node.routing.pipeline_batcher import PipelineBatcher
 from redraft.node.routing.scatter_gather import ScatterGather
 from redraft.node.routing.shard_router import ShardRouter
 from redraft.node.services import NodeServices
+from redraft.node.sessions.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.service import TransactionService
 

@@ -14,11 +14,11 @@ from redraft.commands import errors
 from redraft.commands.command import Command, Kind, Role
 from redraft.commands.traits import EXECUTES_QUEUE, READS_LIBRARY, SELECTS
 from redraft.errors import CommandError
-from redraft.node.clients.session import Session
-from redraft.node.clients.time_slices import TIME_SLICE_NS
 from redraft.node.dispatch.transaction_plan import database_after
 from redraft.node.routing.spanning_watches import watchers_of
 from redraft.node.services import NodeServices
+from redraft.node.sessions.session import Session
+from redraft.node.sessions.time_slices import TIME_SLICE_NS
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.client_operations import (
     CommandPipeline,
@@ -28,8 +28,8 @@ from redraft.node.transactions.client_operations import (
     Unit,
     needs_speculation,
 )
+from redraft.node.transactions.commit.local_reads import MAX_OPERATION_KEYS, MergeableReads, is_mergeable
 from redraft.node.transactions.footprint import shards_of
-from redraft.node.transactions.local_reads import MAX_OPERATION_KEYS, MergeableReads, is_mergeable
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.service import TransactionService
 from redraft.shard.mixed import EXEC

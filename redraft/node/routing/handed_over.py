@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from redraft.commands.command import Command
 from redraft.commands.table import CommandTable
-from redraft.node.clients.internal_sessions import new_internal_session
-from redraft.node.clients.origin import SessionKind
-from redraft.node.clients.session import Session
 from redraft.node.scripts.handover import Finish
 from redraft.node.services import NodeServices
+from redraft.node.sessions.internal_sessions import new_internal_session
+from redraft.node.sessions.origin import SessionKind
+from redraft.node.sessions.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.client_operations import Pipeline, Step, Unit
 from redraft.node.transactions.sections import EXEC

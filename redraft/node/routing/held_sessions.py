@@ -12,10 +12,10 @@ from redraft.commands.traits import (
 from redraft.error_codes import IS_MOVING, NO_LEADER
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
-from redraft.node.clients.blocked import WaitKind
-from redraft.node.clients.registry import WaitQueue
-from redraft.node.clients.session import Session
 from redraft.node.core import NodeCore
+from redraft.node.sessions.blocked import WaitKind
+from redraft.node.sessions.registry import WaitQueue
+from redraft.node.sessions.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.resp.reply import NIL_ARRAY
 

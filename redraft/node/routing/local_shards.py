@@ -22,8 +22,8 @@ from __future__ import annotations
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import NOT_TWICE
 from redraft.ids import NO_NODE
-from redraft.node.clients.session import Session
 from redraft.node.core import NodeCore
+from redraft.node.sessions.session import Session
 from redraft.node.shards.context import ShardContext
 
 STALE_TOPOLOGY_MS = 10_000

@@ -12,10 +12,10 @@ from redraft.commands.traits import BEGINS_QUEUE, EXECUTES_QUEUE, WATCHES
 from redraft.errors import CommandError
 from redraft.node.base.slot_map import FROZEN
 from redraft.node.base.state import ShardState
-from redraft.node.clients.session import Session
 from redraft.node.routing.cross_shard import CrossShardRequests
 from redraft.node.routing.spanning_watches import watchers_of
 from redraft.node.services import NodeServices
+from redraft.node.sessions.session import Session
 from redraft.slots import key_slot, slots_of
 
 _SESSION = Kind.SESSION  # an enum member lookup costs as much as a call

@@ -30,13 +30,13 @@ from typing import NamedTuple
 
 from redraft.commands.command import Command, Kind
 from redraft.error_codes import TOO_LARGE_TO_FORWARD
-from redraft.node.clients.batching import BatchKey, SharedBatch, check_batched, returned_positions
-from redraft.node.clients.no_touch import NO_TOUCH_FLAG
-from redraft.node.clients.origin import Origin
-from redraft.node.clients.registry import HELD
-from redraft.node.clients.session import Session
 from redraft.node.core import NodeCore
 from redraft.node.routing.sub_sessions import SubSessions
+from redraft.node.sessions.batching import BatchKey, SharedBatch, check_batched, returned_positions
+from redraft.node.sessions.no_touch import NO_TOUCH_FLAG
+from redraft.node.sessions.origin import Origin
+from redraft.node.sessions.registry import HELD
+from redraft.node.sessions.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.resp import budget
 from redraft.resp.elements import split_replies, split_string_replies

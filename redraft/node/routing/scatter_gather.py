@@ -30,11 +30,11 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.traits import WATCHES
 from redraft.error_codes import IS_MOVING, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
-from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.session import Session
 from redraft.node.routing.scan import Scan
 from redraft.node.routing.sub_sessions import SubSessions
 from redraft.node.services import NodeServices
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.splitting import ERRORS, ReplyMerger, SubRequest, policy_of
 from redraft.resp.budget import TOO_LARGE

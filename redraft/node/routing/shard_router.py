@@ -42,7 +42,6 @@ from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import FROZEN
-from redraft.node.clients.session import HOLDS_PENDING, Session
 from redraft.node.dispatch.resolver import Destination, Resolved
 from redraft.node.routing import spanning_watches
 from redraft.node.routing.cross_shard import MAX_PIPELINE_BYTES, CrossShardRequests
@@ -53,6 +52,7 @@ from redraft.node.routing.pipeline_batcher import PipelineBatcher
 from redraft.node.routing.scan import Scan
 from redraft.node.routing.scatter_gather import Repeat, ScatterGather
 from redraft.node.services import NodeServices
+from redraft.node.sessions.session import HOLDS_PENDING, Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.splitting import (
     ReplyMerger,

@@ -14,9 +14,9 @@ from operator import itemgetter
 
 from redraft.commands.command import Command
 from redraft.node.base.slot_map import FROZEN, SlotMap
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
 from redraft.node.routing.scatter_gather import Repeat, ScatterGather
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import Session
 from redraft.node.transactions.splitting import SubRequest
 from redraft.resp.reply import OK
 from redraft.slots import key_slot

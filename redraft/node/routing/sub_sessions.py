@@ -7,10 +7,10 @@ replies once it `is_done`. It then closes it like any session, or releases it in
 from __future__ import annotations
 
 from redraft.node.base.state import NodeState
-from redraft.node.clients.internal_sessions import new_internal_session
-from redraft.node.clients.origin import SessionKind
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
+from redraft.node.sessions.internal_sessions import new_internal_session
+from redraft.node.sessions.origin import SessionKind
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import Session
 from redraft.node.shards.context import ShardContext
 
 

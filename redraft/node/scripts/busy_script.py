@@ -18,7 +18,7 @@ from collections.abc import Callable
 
 from redraft.errors import CommandError
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.session import Session
+from redraft.node.sessions.session import Session
 from redraft.node.transport.liveness import Liveness
 from redraft.resp.reply import Map
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from redraft.acl.permissions import Permissions
 from redraft.acl.selector import Selector
-from redraft.node.clients.session import Segment, Session
+from redraft.node.sessions.session import Segment, Session
 from redraft.shard.batch import Recipients
 from redraft.shard.shard import Shard
 

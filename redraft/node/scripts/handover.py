@@ -4,9 +4,9 @@ The session's later commands may already be in the shard's batches. They are wit
 operation (`node.routing.handed_over`). Until that ends, the session's replies and new commands are held back. It starts
 once the session's earlier calls are applied.
 
-A recorded request (`node.clients.recording`) returns to the client's node instead, which alone can learn the outcome if
-this node fails. Any other forwarded script is coordinated here, and the response tells the client's node to coordinate
-later calls itself (`spanning`).
+A recorded request (`node.sessions.recording`) returns to the client's node instead, which alone can learn the outcome
+if this node fails. Any other forwarded script is coordinated here, and the response tells the client's node to
+coordinate later calls itself (`spanning`).
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from redraft.config.settings import Settings
 from redraft.error_codes import NOT_PROPOSED
 from redraft.errors import CommandError
 from redraft.levels import TRANSACTIONS
-from redraft.node.clients.level_wait import LevelWait
-from redraft.node.clients.registry import HELD, SessionRegistry
-from redraft.node.clients.session import HOLDS_PENDING, NO_REPLY, Segment, Session
-from redraft.node.clients.unknown_outcome import ends_with_lost_leader
 from redraft.node.replica.access.shard_access import ShardAccess
+from redraft.node.sessions.level_wait import LevelWait
+from redraft.node.sessions.registry import HELD, SessionRegistry
+from redraft.node.sessions.session import HOLDS_PENDING, NO_REPLY, Segment, Session
+from redraft.node.sessions.unknown_outcome import ends_with_lost_leader
 from redraft.resp.encoder import encode
 from redraft.shard.batch import Batch, Transaction, WithdrawnCall
 from redraft.shard.executor import recipient_at

@@ -19,15 +19,15 @@ from redraft.node.admission.access_control import AccessControl
 from redraft.node.admission.redirect import server_mode
 from redraft.node.admission.session_commands import SessionCommands
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.internal_sessions import new_internal_session
-from redraft.node.clients.origin import Origin, SessionKind
-from redraft.node.clients.pubsub import Channels, kind_of
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
+from redraft.node.pubsub.pubsub import Channels, kind_of
 from redraft.node.replica.min_replicas import MinReplicas
 from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.scripts.handover import Handover
 from redraft.node.scripts.site import ScriptSite
+from redraft.node.sessions.internal_sessions import new_internal_session
+from redraft.node.sessions.origin import Origin, SessionKind
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import Session
 from redraft.node.stats.recorder import StatsRecorder
 
 ADMIN = frozenset({"admin", "loading"})

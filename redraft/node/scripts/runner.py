@@ -25,9 +25,6 @@ from redraft.errors import CommandError
 from redraft.node.admission.access_control import AccessControl
 from redraft.node.admission.session_commands import CallContext
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.script_reads import ScriptReads
-from redraft.node.clients.session import Segment
-from redraft.node.clients.time_slices import TIME_SLICE_NS, TimeSlices
 from redraft.node.replica.access.watches import Watches
 from redraft.node.scripts.caller import count_untracked, count_with_permissions, permissions_of
 from redraft.node.scripts.calls import (
@@ -44,6 +41,9 @@ from redraft.node.scripts.policy import CallPolicy
 from redraft.node.scripts.slot_check import SingleSlotCall
 from redraft.node.scripts.sources import NO_SCRIPT, ScriptSources
 from redraft.node.scripts.tracked_call import TrackedCall
+from redraft.node.sessions.script_reads import ScriptReads
+from redraft.node.sessions.session import Segment
+from redraft.node.sessions.time_slices import TIME_SLICE_NS, TimeSlices
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.scripting.state import VALUES_PER_CALL, Series
 from redraft.shard.batch import Batch

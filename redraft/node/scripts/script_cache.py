@@ -23,7 +23,7 @@ from redraft.keyspace.library import ScriptCache, sha1
 from redraft.levels import TRANSACTIONS
 from redraft.node.admission.access_control import RewrittenCall
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.session import Session
+from redraft.node.sessions.session import Session
 from redraft.shard.shard import Shard
 
 MAX_SEEN_SCRIPTS = 10_000

@@ -1,4 +1,5 @@
-"""What depends on where a script runs: in a shard, or at a coordinator (`node.transactions.script_runner`)."""
+"""What depends on where a script runs: in a shard, or at a coordinator
+(`node.transactions.prediction.script_runner`)."""
 
 from __future__ import annotations
 
@@ -9,7 +10,6 @@ from typing import Protocol
 
 from redraft.commands.tally import Tally
 from redraft.errors import CommandError
-from redraft.node.clients.session import Session
 from redraft.node.replica.memory.memory_quota import MemoryQuota
 from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, MinReplicas
 from redraft.node.replica.shard_clock import ShardClock
@@ -17,6 +17,7 @@ from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.scripts.caller import running_caller
 from redraft.node.scripts.handover import Handover
 from redraft.node.scripts.script_cache import ReceivedScripts
+from redraft.node.sessions.session import Session
 from redraft.scripting.script import Script
 from redraft.shard.script_context import ScriptContext
 from redraft.shard.shard import Shard

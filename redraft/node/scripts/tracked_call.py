@@ -7,10 +7,10 @@ from functools import partial
 from typing import Any
 
 from redraft.commands.command import Kind
-from redraft.node.clients.script_reads import tracked_keys
-from redraft.node.clients.write_digests import KeyAccess, write_accesses
 from redraft.node.scripts.calls import Call
 from redraft.node.scripts.policy import CallPolicy
+from redraft.node.sessions.script_reads import tracked_keys
+from redraft.node.sessions.write_digests import KeyAccess, write_accesses
 from redraft.shard.script_context import ScriptContext
 
 

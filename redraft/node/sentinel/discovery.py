@@ -17,10 +17,10 @@ import msgspec
 
 from redraft.ids import NO_NODE, NodeId, is_gateway
 from redraft.node.admission.redirect import member_name
-from redraft.node.clients.session import Session
-from redraft.node.clients.subscriptions import NAMED
 from redraft.node.core import NodeCore
 from redraft.node.sentinel.topology import NO_PORTS, Audience, ClientPorts, Instance, Topology, TopologyReader
+from redraft.node.sessions.session import Session
+from redraft.node.sessions.subscriptions import NAMED
 from redraft.node.shards.context import ShardContext
 from redraft.node.transport.queries import QueryKind
 

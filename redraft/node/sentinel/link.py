@@ -14,8 +14,8 @@ from typing import Any
 from redraft.common.clock import Clock
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import Session
 from redraft.resp.parser import Limits, RequestParser
 
 COMMANDS_PER_TURN = 32

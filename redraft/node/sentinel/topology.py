@@ -13,9 +13,9 @@ import msgspec
 
 from redraft.ids import NO_NODE, NodeId
 from redraft.node.admission.redirect import host_and_port
-from redraft.node.clients.session import Session
 from redraft.node.core import NodeCore
 from redraft.node.sentinel.link import SentinelLink
+from redraft.node.sessions.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.raft import quorum
 from redraft.raft.messages import ConfState

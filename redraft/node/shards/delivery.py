@@ -7,14 +7,14 @@ from operator import attrgetter
 from redraft.commands.command import Command, Reply
 from redraft.errors import CommandError
 from redraft.node.base.state import ShardState
-from redraft.node.clients.pause import changes_data
-from redraft.node.clients.session import Segment, Session
-from redraft.node.clients.unknown_outcome import is_lost_leader_error
-from redraft.node.clients.write_refusal import is_cluster_down
 from redraft.node.forwarding.retry import Retry
 from redraft.node.replica.access.blocking import FOLLOW_MS
 from redraft.node.replica.access.shard_access import WaitReceiver
 from redraft.node.services import NodeServices
+from redraft.node.sessions.pause import changes_data
+from redraft.node.sessions.session import Segment, Session
+from redraft.node.sessions.unknown_outcome import is_lost_leader_error
+from redraft.node.sessions.write_refusal import is_cluster_down
 from redraft.node.shard_services import ShardServices
 from redraft.resp.encoder import ENCODED_OK, encode, encode_all
 from redraft.resp.reply import OK

@@ -15,9 +15,9 @@ from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.node.base.state import ShardState
 from redraft.node.base.wait_limit import wait_limit_ms
-from redraft.node.clients.origin import SessionKind
-from redraft.node.clients.session import ReplyMode, Segment, Session
 from redraft.node.services import NodeServices
+from redraft.node.sessions.origin import SessionKind
+from redraft.node.sessions.session import ReplyMode, Segment, Session
 from redraft.node.shards.delivery import ReplyDelivery
 from redraft.resp.encoder import encode
 from redraft.shard.batch import Batch

@@ -9,7 +9,7 @@ from redraft.resp.reply import Status
 from redraft.shard.error_counts import ErrorCounts
 
 if TYPE_CHECKING:
-    from redraft.node.clients.session import Session
+    from redraft.node.sessions.session import Session
 
 TICK_BUCKETS = 24
 """Bucket b counts ticks that took [2**(b-1), 2**b) microseconds."""

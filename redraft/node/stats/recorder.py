@@ -12,11 +12,11 @@ from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId
 from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.migrate_request import MIGRATE_CLIENT_ADDRESS
-from redraft.node.clients.origin import Origin, SessionKind
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
-from redraft.node.clients.siblings import Siblings
+from redraft.node.sessions.migrate_request import MIGRATE_CLIENT_ADDRESS
+from redraft.node.sessions.origin import Origin, SessionKind
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import Session
+from redraft.node.sessions.siblings import Siblings
 from redraft.node.stats.acl_log import AclLog
 from redraft.node.stats.command_stats import public
 from redraft.node.stats.counters import NodeStatistics

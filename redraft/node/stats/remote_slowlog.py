@@ -16,9 +16,9 @@ from collections.abc import Callable, Sequence
 from redraft.commands.command import Command
 from redraft.ids import NodeId
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.origin import Origin
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
+from redraft.node.sessions.origin import Origin
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import Session
 from redraft.node.stats.slowlog import SlowLog, client_of, shortened
 from redraft.node.transport.messages import NOT_LOGGED, SlowClient, SlowCommand, SlowlogMessage, SlowThreshold
 from redraft.node.transport.outbox import Outbox

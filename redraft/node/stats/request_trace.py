@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from redraft.common.request_latency import OTHER
-from redraft.node.clients.session import Segment
+from redraft.node.sessions.session import Segment
 
 StageTimes = dict[str, int]
 """Nanoseconds by stage, without OTHER."""

@@ -26,9 +26,9 @@ from redraft.common.request_latency import (
 )
 from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.pause import changes_data
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
+from redraft.node.sessions.pause import changes_data
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import Session
 from redraft.node.stats.request_sampler import RequestSampler
 from redraft.node.stats.request_trace import Trace
 
@@ -66,9 +66,9 @@ class RequestTracer:
         self.traces: dict[Session, list[Trace]] = {}
         """The unanswered requests of each client, oldest first."""
         self.fresh: dict[Session, None] = {}
-        """The clients among them whose stage is updated in every tick (`node.latency`)."""
+        """The clients among them whose stage is updated in every tick (`node.loop.latency`)."""
         self.began: Event[[]] = Event()
-        """`node.latency` has work."""
+        """`node.loop.latency` has work."""
         self.has_changed = False
         """Whether a request has probably entered another stage."""
         self.polled_ns = 0

@@ -12,11 +12,11 @@ from types import NoneType
 from redraft.ids import NodeId
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.base.timers import Timer
-from redraft.node.clients.internal_sessions import new_internal_session
-from redraft.node.clients.origin import Origin, SessionKind
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
-from redraft.node.clients.siblings import Siblings
+from redraft.node.sessions.internal_sessions import new_internal_session
+from redraft.node.sessions.origin import Origin, SessionKind
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import Session
+from redraft.node.sessions.siblings import Siblings
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.node.transport.queries import PeerQueries, QueryKind
 from redraft.resp.reply import Status

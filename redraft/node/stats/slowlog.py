@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 if TYPE_CHECKING:
-    from redraft.node.clients.session import Session
+    from redraft.node.sessions.session import Session
 
 MAX_ARGUMENTS = 32
 MAX_ARGUMENT_BYTES = 128

@@ -15,8 +15,8 @@ import msgspec
 
 from redraft.common.activity import INTERVAL_SECONDS, MAX_SAMPLES
 from redraft.common.request_latency import Latencies, merge_latencies
-from redraft.node.clients.client_info import is_redis_client
 from redraft.node.node import Node
+from redraft.node.sessions.client_info import is_redis_client
 from redraft.node.stats.command_stats import called
 from redraft.node.stats.slowlog import MIN_BYTES
 from redraft.node.status import replication

@@ -16,8 +16,8 @@ from redraft import __version__
 from redraft.cluster.reports import STALL_CAUSES
 from redraft.common.metric import COUNTER, GAUGE, HISTOGRAM, Family, Metric, Samples, histogram
 from redraft.common.request_latency import STAGES
-from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD
 from redraft.node.node import Node
+from redraft.node.sessions.subscriptions import NAMED, PATTERN, SHARD
 from redraft.node.stats.command_stats import called, public
 from redraft.node.status import totals, value_cache
 from redraft.node.status.readiness import why_not_ready

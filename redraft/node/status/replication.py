@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 from redraft.ids import NO_NODE, NodeId
 from redraft.node.admission.redirect import host_and_port
-from redraft.node.clients.session import Session
 from redraft.node.node import Node
+from redraft.node.sessions.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.status.totals import local_replicas
 

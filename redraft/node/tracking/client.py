@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass, field
 
-from redraft.node.clients.session import Segment, Session
-from redraft.node.clients.tracking_mode import TrackingMode
+from redraft.node.sessions.session import Segment, Session
+from redraft.node.sessions.tracking_mode import TrackingMode
 from redraft.node.tracking.groups import CommandGroup
 
 

@@ -17,7 +17,7 @@ import msgspec
 from redraft.ids import NodeId
 from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
-from redraft.node.feed.shard_feed import ShardFeed
+from redraft.node.pubsub.shard_feed import ShardFeed
 from redraft.node.transport.queries import QueryKind
 
 INTERVAL_NS = 500_000_000

@@ -13,8 +13,8 @@ from collections.abc import Callable
 
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import ShardState
-from redraft.node.clients.session import HOLDS_OUTPUT, NO_REPLY, Session
 from redraft.node.core import NodeCore
+from redraft.node.sessions.session import HOLDS_OUTPUT, NO_REPLY, Session
 from redraft.node.tracking.client import CachingClient
 from redraft.node.tracking.freshness import INTERVAL_NS, Freshness
 from redraft.node.tracking.groups import CommandGroup, next_group

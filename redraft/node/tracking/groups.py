@@ -29,10 +29,10 @@ from redraft.commands.traits import (
 from redraft.errors import CommandError
 from redraft.ids import GroupId
 from redraft.levels import ALL_SCRIPT_READS
-from redraft.node.clients.script_reads import RunId, tracked_keys
-from redraft.node.clients.session import Session
-from redraft.node.clients.tracking_mode import TrackingMode
-from redraft.node.clients.write_digests import KeyAccess
+from redraft.node.sessions.script_reads import RunId, tracked_keys
+from redraft.node.sessions.session import Session
+from redraft.node.sessions.tracking_mode import TrackingMode
+from redraft.node.sessions.write_digests import KeyAccess
 
 MAX_COMMANDS = 1000
 

@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterable
 from collections.abc import Set as AbstractSet
 
 from redraft.node.base.state import ShardState
-from redraft.node.clients.script_reads import RunId
-from redraft.node.clients.session import Session
-from redraft.node.clients.write_digests import KeyAccess
 from redraft.node.core import NodeCore
+from redraft.node.sessions.script_reads import RunId
+from redraft.node.sessions.session import Session
+from redraft.node.sessions.write_digests import KeyAccess
 from redraft.node.tracking.client import CachingClient
 from redraft.node.tracking.groups import UNKNOWN_CHANGE, Change, CommandGroup, is_trackable, may_access
 from redraft.node.tracking.messages import Keys, send_invalidation

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import HOLDS_OUTPUT, Session
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import HOLDS_OUTPUT, Session
 from redraft.resp.encoder import encode
 from redraft.resp.reply import Push
 

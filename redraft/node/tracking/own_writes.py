@@ -23,9 +23,9 @@ from redraft.commands.traits import SELECTS
 from redraft.errors import CommandError
 from redraft.ids import GroupId, Index, NodeId
 from redraft.levels import ALL_SCRIPT_READS
-from redraft.node.clients.script_reads import tracked_keys
-from redraft.node.clients.write_digests import KeyAccess, digests, write_accesses
 from redraft.node.core import NodeCore
+from redraft.node.sessions.script_reads import tracked_keys
+from redraft.node.sessions.write_digests import KeyAccess, digests, write_accesses
 from redraft.node.shards.context import ShardContext
 from redraft.node.tracking.client import CachingClient
 from redraft.node.tracking.groups import Change, CommandGroup

@@ -15,8 +15,8 @@ from types import NoneType
 
 from redraft.ids import NodeId
 from redraft.node.base.state import ShardState
-from redraft.node.clients.session import Session
 from redraft.node.core import NodeCore
+from redraft.node.sessions.session import Session
 from redraft.node.tracking.client import CachingClient
 from redraft.node.tracking.freshness import INTERVAL_NS, MAX_LAG_NS
 from redraft.node.tracking.messages import Keys, push, send_invalidation

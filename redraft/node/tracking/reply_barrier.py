@@ -19,8 +19,8 @@ from redraft.ids import GroupId, NodeId
 from redraft.node.base.events import Event
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import ShardState
-from redraft.node.clients.session import HOLDS_OUTPUT, Segment, Session
 from redraft.node.services import NodeServices
+from redraft.node.sessions.session import HOLDS_OUTPUT, Segment, Session
 from redraft.node.tracking.gate import Gate
 from redraft.node.tracking.messages import Invalidation
 from redraft.node.tracking.write_waits import SEND_INVALIDATIONS, Writes, WriteWait, WriteWaits

@@ -1,7 +1,7 @@
 """Client-side caching: assembles the components, and decides when a whole cache must be invalidated.
 
 All tracking state is at the client's node, whichever node executes the reads. While that node has tracking clients it
-follows the changed keys of every shard (`node.feed`). `ReplyBarrier` then orders the replies to writes behind their
+follows the changed keys of every shard (`node.pubsub`). `ReplyBarrier` then orders the replies to writes behind their
 invalidations, at its sibling processes too. Otherwise it does no work at all.
 
     commands -> Gate -> routing          feed -> Invalidator -> the client, or Redirects
@@ -20,12 +20,12 @@ from redraft.commands.events import Event
 from redraft.ids import NodeId
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.timers import Timer
-from redraft.node.clients.script_reads import RunId
-from redraft.node.clients.session import Session
-from redraft.node.clients.tracking_mode import TrackingMode
-from redraft.node.clients.write_digests import KeyAccess
-from redraft.node.feed.capture import KEY_CHANGES
+from redraft.node.pubsub.capture import KEY_CHANGES
 from redraft.node.services import NodeServices
+from redraft.node.sessions.script_reads import RunId
+from redraft.node.sessions.session import Session
+from redraft.node.sessions.tracking_mode import TrackingMode
+from redraft.node.sessions.write_digests import KeyAccess
 from redraft.node.shards.context import ShardContext
 from redraft.node.tracking.client import CachingClient
 from redraft.node.tracking.freshness import INTERVAL_NS, Freshness

@@ -19,8 +19,8 @@ from redraft.ids import NodeId
 from redraft.levels import ORDERED_INVALIDATIONS
 from redraft.node.base.events import Event
 from redraft.node.base.state import ShardState
-from redraft.node.clients.session import Session
 from redraft.node.services import NodeServices
+from redraft.node.sessions.session import Session
 from redraft.node.tracking.client import CachingClient
 from redraft.node.tracking.freshness import Freshness
 from redraft.node.tracking.gate import MAX_HOLD_NS, Gate

@@ -17,15 +17,15 @@ from redraft.errors import CommandError
 from redraft.keyspace.key_set import KeySet
 from redraft.keyspace.waiters import DbKey, ListEnd
 from redraft.node.base.slot_map import SlotMap
-from redraft.node.clients.pause import changes_data
-from redraft.node.clients.session import Session
-from redraft.node.clients.unknown_outcome import is_lost_leader_error
-from redraft.node.clients.write_refusal import is_cluster_down
+from redraft.node.sessions.pause import changes_data
+from redraft.node.sessions.session import Session
+from redraft.node.sessions.unknown_outcome import is_lost_leader_error
+from redraft.node.sessions.write_refusal import is_cluster_down
 from redraft.node.stats.recorder import StatsRecorder
-from redraft.node.transactions.coverage import Discovered
 from redraft.node.transactions.execution import MAX_UNIT_BYTES, TOO_LARGE, Execution, UnitState
 from redraft.node.transactions.footprint import shards_of
 from redraft.node.transactions.operation import Operation
+from redraft.node.transactions.prediction.coverage import Discovered
 from redraft.node.transactions.sections import EXEC, MULTI
 from redraft.node.transactions.splitting import ERRORS, ReplyMerger, SubRequest, all_shards_merger, split_by_keys
 from redraft.resp import elements

@@ -15,7 +15,7 @@ from redraft.errors import CommandError
 from redraft.ids import GroupId, Index, NodeId
 from redraft.keyspace.key_set import whole_shard
 from redraft.node.base.slot_map import SlotMap
-from redraft.node.clients.session import Session
+from redraft.node.sessions.session import Session
 from redraft.node.transactions.execution import Execution
 from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.operation import Operation

@@ -13,18 +13,18 @@ from redraft.commands.tally import Tally
 from redraft.error_codes import REPLICA_CORRUPT, REPLY_TOO_LARGE, VALUE_LOST
 from redraft.errors import CommandError
 from redraft.keyspace.key_set import KeySet
-from redraft.node.clients.session import Session
 from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, needs_replicas
 from redraft.node.services import NodeServices
+from redraft.node.sessions.session import Session
 from redraft.node.shards.context import ShardContext
-from redraft.node.transactions.calls import RunAborted, ShardCalls
-from redraft.node.transactions.coverage import Coverage, Discovered
 from redraft.node.transactions.footprint import keys_by_shard, shards_of
 from redraft.node.transactions.multikey.dispatch import execute_spanning
-from redraft.node.transactions.remote_shard import RemoteShard
-from redraft.node.transactions.repeated_searches import PROBES_PER_SEARCH, reindex_rolled_back
+from redraft.node.transactions.prediction.calls import RunAborted, ShardCalls
+from redraft.node.transactions.prediction.coverage import Coverage, Discovered
+from redraft.node.transactions.prediction.remote_shard import RemoteShard
+from redraft.node.transactions.prediction.repeated_searches import PROBES_PER_SEARCH, reindex_rolled_back
+from redraft.node.transactions.prediction.script_memo import ScriptMemo
 from redraft.node.transactions.reply_limits import ReplyLimit
-from redraft.node.transactions.script_memo import ScriptMemo
 from redraft.node.transactions.sections import EXEC, MULTI
 from redraft.node.transport.transaction_messages import Call, Section
 from redraft.shard.invocation import INTERNAL_ERROR, depends_on_machine

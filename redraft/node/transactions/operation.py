@@ -10,7 +10,7 @@ from redraft.keyspace.key_set import KeySet
 from redraft.keyspace.waiters import DbKey, ListEnd
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.wait_limit import Failures
-from redraft.node.clients.session import Session
+from redraft.node.sessions.session import Session
 from redraft.node.transactions.execution import Execution
 from redraft.node.transport.transaction_messages import Granted
 from redraft.shard.watch_record import WatchRecord

@@ -10,7 +10,7 @@ from redraft.commands.command import Kind, Reply
 from redraft.commands.lock_keys import Call
 from redraft.commands.table import CommandTable
 from redraft.ids import NO_NODE, NodeId
-from redraft.node.clients.no_touch import NoTouchOwner
+from redraft.node.sessions.no_touch import NoTouchOwner
 from redraft.node.transport.transaction_messages import Section
 from redraft.resp.encoder import encode_each
 from redraft.shard import entry

@@ -11,26 +11,26 @@ from redraft.errors import CommandError
 from redraft.ids import GroupId, NodeId
 from redraft.levels import TRANSACTIONS
 from redraft.node.base.slot_map import shard_index_of
-from redraft.node.clients.session import Session
 from redraft.node.services import NodeServices
+from redraft.node.sessions.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.availability import Availability
 from redraft.node.transactions.blocking.notifier import Notifier
 from redraft.node.transactions.blocking.waits import CrossShardWaits
-from redraft.node.transactions.coordinator import Coordinator
+from redraft.node.transactions.commit.coordinator import Coordinator
+from redraft.node.transactions.commit.environment import Environment
+from redraft.node.transactions.commit.tickets import Tickets
 from redraft.node.transactions.cut import Cut, CutOperation
-from redraft.node.transactions.environment import Environment
 from redraft.node.transactions.messenger import LocalSubmits, Messenger
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.participant.one_phase import commit_in_one_phase
 from redraft.node.transactions.participant.participant import Participant
+from redraft.node.transactions.prediction.remote_shard import ReplyHistory
+from redraft.node.transactions.prediction.scripts import CrossShardScripts
 from redraft.node.transactions.prefetch import operation_keys
 from redraft.node.transactions.relay import Relay
-from redraft.node.transactions.remote_shard import ReplyHistory
 from redraft.node.transactions.reply_limits import ReplyLimit
-from redraft.node.transactions.scripts import CrossShardScripts
 from redraft.node.transactions.statistics import TransactionStatistics
-from redraft.node.transactions.tickets import Tickets
 from redraft.node.transport.transaction_messages import (
     Available,
     Inquire,

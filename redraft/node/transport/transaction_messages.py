@@ -264,7 +264,7 @@ class Done(LockMessage, frozen=True):
     index: Index
     time_ms: int = 0
     messages: list[tuple[NodeId, int]] = []
-    """For a transaction that publishes, the messages that its own must follow (`clients.pubsub_order`)."""
+    """For a transaction that publishes, the messages that its own must follow (`sessions.pubsub_order`)."""
 
 
 class Vote(ShardMessage, frozen=True):

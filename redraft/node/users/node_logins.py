@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from redraft.acl.user import NODE_USER_NAME, default_user
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.session import Session
+from redraft.node.sessions.session import Session
 from redraft.node.transport.handshake import NONCE_BYTES
 from redraft.node.transport.login import is_valid_login
 

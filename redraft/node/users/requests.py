@@ -17,9 +17,9 @@ from redraft.commands.command import Reply
 from redraft.errors import CommandError
 from redraft.node.admission.session_commands import CallContext
 from redraft.node.base.state import ShardState
-from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.session import HOLDS_PENDING, NO_REPLY, Segment, Session
 from redraft.node.core import NodeCore
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.session import HOLDS_PENDING, NO_REPLY, Segment, Session
 from redraft.node.users.definitions import Users
 from redraft.node.users.editor import NOT_CHANGED, Changes, Edit, UserEditor, rules_of
 from redraft.node.users.peer_guard import PeerGuard

@@ -19,10 +19,10 @@ from redraft.errors import CommandError
 from redraft.ids import NO_NODE
 from redraft.levels import USERS
 from redraft.node.base.state import ShardState
-from redraft.node.clients.blocked import WaitKind
-from redraft.node.clients.registry import WaitQueue
-from redraft.node.clients.session import Session
 from redraft.node.services import NodeServices
+from redraft.node.sessions.blocked import WaitKind
+from redraft.node.sessions.registry import WaitQueue
+from redraft.node.sessions.session import Session
 
 HOLD_NS = 1_500_000_000
 POLL_NS = 20_000_000

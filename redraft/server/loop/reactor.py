@@ -31,11 +31,11 @@ import trio
 
 from redraft.ids import NodeId
 from redraft.node.base.jobs import Job
-from redraft.node.clients.session import Session
 from redraft.node.forwarding.busy_responder import BusyResponder
 from redraft.node.node import Node
 from redraft.node.peers.inbound import IncomingLink
 from redraft.node.sentinel.link import SentinelLink
+from redraft.node.sessions.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.ready_loop import Persist
 from redraft.server.loop.read_pool import ReadPool, thread_counters

@@ -11,8 +11,8 @@ import trio
 
 from redraft.errors import CommandError, reason_of
 from redraft.ids import NodeId
-from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.session import Session
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.session import Session
 from redraft.node.transport.handshake import REFUSED
 from redraft.resp.encoder import encode
 from redraft.resp.reply import OK

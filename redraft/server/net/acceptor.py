@@ -11,9 +11,9 @@ import select
 import socket
 import time
 
-from redraft.node.clients.session import Session
 from redraft.node.commands.sentinel_port import serve_as_sentinel
 from redraft.node.node import Node
+from redraft.node.sessions.session import Session
 from redraft.node.users.node_logins import NODE_USER
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.connection import (

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from redraft.common.clock import Clock
-from redraft.node.clients.session import Session
-from redraft.node.clients.time_slices import TimeSlices
+from redraft.node.sessions.session import Session
+from redraft.node.sessions.time_slices import TimeSlices
 from redraft.resp.budget import ReplyBudget
 
 STALL_NS = 1_000_000_000

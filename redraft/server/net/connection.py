@@ -17,7 +17,7 @@ from redraft.commands import errors
 from redraft.common.addresses import is_loopback, join_address
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
-from redraft.node.clients.session import Session
+from redraft.node.sessions.session import Session
 from redraft.resp.encoder import encode
 from redraft.server.net.tls import TlsSocket
 

@@ -12,8 +12,8 @@ from typing import Any
 
 import trio
 
-from redraft.node.clients.migrate_request import READING, WRITING
-from redraft.node.clients.session import Session
+from redraft.node.sessions.migrate_request import READING, WRITING
+from redraft.node.sessions.session import Session
 from redraft.resp.client import NOTHING, BadReplyError, ReplyReader
 from redraft.server.net.acceptor import Acceptor
 from redraft.server.net.stream import Stream

@@ -11,9 +11,9 @@ import time
 from collections.abc import Callable
 from itertools import islice
 
-from redraft.node.clients.session import Session
 from redraft.node.gateway.links import DuplexLink
 from redraft.node.node import Node
+from redraft.node.sessions.session import Session
 from redraft.resp.budget import GUARANTEED_BYTES
 from redraft.server.net.backpressure import Backpressure
 from redraft.server.net.connection import RETRY_ERRNOS, Connection

@@ -9,8 +9,8 @@ entries, and must be replaced instead (but see `repair_member`).
 
 Shards are rebuilt independently, so their logs and the metadata log may end at different stages of a slot migration.
 The metadata log therefore gets a recovery entry, which makes the node resolve slot ownership at startup
-(`node.migration.slot_recovery`). `repair_slots` rejects corruption for which that is unsafe. A lost metadata entry
-loses no keys, since each shard's log records the slots it owns.
+(`node.placement.migration.slot_recovery`). `repair_slots` rejects corruption for which that is unsafe. A lost metadata
+entry loses no keys, since each shard's log records the slots it owns.
 
 A cross-shard transaction whose outcome is lost is decided from the other shards (`transactions`). The outcome takes the
 place of the first lost entry, so it still precedes the shard's later writes.

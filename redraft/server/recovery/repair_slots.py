@@ -1,9 +1,9 @@
 """Checks that slot ownership can still be determined from corrupt shards (`redraft repair`).
 
-A repaired node resolves ownership at startup (`node.migration.slot_recovery`). That is correct for truncated logs, but
-a corrupt log can also have holes. If a hole held a migration step, the later steps are rejected as stale. Slots could
-then go to a shard with outdated keys or none, and readable keys would be deleted. This module therefore replays each
-shard's migration steps, without their keys, and refuses the repair if, after the corruption,
+A repaired node resolves ownership at startup (`node.placement.migration.slot_recovery`). That is correct for truncated
+logs, but a corrupt log can also have holes. If a hole held a migration step, the later steps are rejected as stale.
+Slots could then go to a shard with outdated keys or none, and readable keys would be deleted. This module therefore
+replays each shard's migration steps, without their keys, and refuses the repair if, after the corruption,
 * a shard rejects migrated keys that the source no longer owns,
 * a shard has a write to a slot that it does not own, or
 * a shard keeps slots that another shard also owns.
@@ -24,7 +24,7 @@ from redraft.ids import GroupId, Index
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.ownership import Ownership
 from redraft.node.commands.all import TABLE
-from redraft.node.migration.slot_recovery import owners
+from redraft.node.placement.migration.slot_recovery import owners
 from redraft.raft.messages import Entry, EntryKind
 from redraft.shard import entry as entries
 from redraft.slots import bits_of, key_slot

@@ -2,7 +2,7 @@
 
 The result looks like the disk of a sole survivor, under a new node id, and is recovered like one (`force_new_cluster`).
 It gets a new cluster id, so the old cluster's nodes do not connect to it. If shards were copied at different stages of
-a slot migration, startup resolves their ownership (`node.migration.slot_recovery`).
+a slot migration, startup resolves their ownership (`node.placement.migration.slot_recovery`).
 
 The directory is marked unfinished until the end, so no node starts from an interrupted restore.
 """

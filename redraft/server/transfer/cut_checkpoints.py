@@ -22,10 +22,10 @@ import trio
 from redraft.errors import CommandError, CorruptDataError, StorageError
 from redraft.ids import GroupId
 from redraft.node.base.slot_map import shard_index_of
-from redraft.node.clients.session import Session
-from redraft.node.clients.sync_request import CUT_MISSED
 from redraft.node.node import Node
 from redraft.node.replica.flush.flusher import Flusher, Phase
+from redraft.node.sessions.session import Session
+from redraft.node.sessions.sync_request import CUT_MISSED
 from redraft.node.transactions.cut import Cut
 from redraft.raft.messages import SnapshotMeta
 from redraft.server.store.image_state import verify_checkpoint

@@ -1,4 +1,4 @@
-"""Runs each MIGRATE as a task that is a client of both this node and the target (`node.clients.migrate_request`).
+"""Runs each MIGRATE as a task that is a client of both this node and the target (`node.sessions.migrate_request`).
 
 Redis blocks during MIGRATE; redraft does not, so keys can change meanwhile. They are watched, dumped, restored on the
 target and then deleted in a transaction. If a key changed, the transaction aborts and the new values are sent. WATCH
@@ -22,7 +22,7 @@ import trio
 from redraft.commands.dump import WRONG_SEAL
 from redraft.common.addresses import join_address
 from redraft.errors import CommandError
-from redraft.node.clients.migrate_request import (
+from redraft.node.sessions.migrate_request import (
     CONNECTING,
     IO_ERROR,
     MIGRATE_CLIENT_ADDRESS,

@@ -14,7 +14,7 @@ from redraft.errors import StorageError
 from redraft.keyspace.cold.lost_values import is_loss_record, loss_message
 from redraft.keyspace.image_keys import key_of, slot_of
 from redraft.keyspace.lazy_free import LazyFreeQueue
-from redraft.node.clients.sync_request import RdbContents
+from redraft.node.sessions.sync_request import RdbContents
 from redraft.rdb import file_writer
 from redraft.rdb.contents import has_expired
 from redraft.rdb.encode import encode

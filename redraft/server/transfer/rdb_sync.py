@@ -1,4 +1,4 @@
-"""Serves RDB exports and backup checkpoints to clients (see `node.clients.sync_request`).
+"""Serves RDB exports and backup checkpoints to clients (see `node.sessions.sync_request`).
 
 ```
 $EOF:<40-byte marker> CRLF <RDB file, or bare RDB records> <the same marker>
@@ -29,9 +29,9 @@ from redraft.errors import CommandError, CorruptDataError, DiskFullError, Storag
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT, GroupId
 from redraft.keyspace.ownership import Ownership
 from redraft.keyspace.transactions import missing_commits
-from redraft.node.clients.session import NO_REPLY, Session
-from redraft.node.clients.sync_request import EVERYTHING, MAX_CUT_ATTEMPTS, NEEDS_FORMAT, CutPosition, RdbContents
 from redraft.node.node import Node
+from redraft.node.sessions.session import NO_REPLY, Session
+from redraft.node.sessions.sync_request import EVERYTHING, MAX_CUT_ATTEMPTS, NEEDS_FORMAT, CutPosition, RdbContents
 from redraft.rdb import file_writer
 from redraft.rdb.formats import Format
 from redraft.resp.reply import OK
@@ -63,7 +63,7 @@ class _FormatTooOldError(StorageError):
 
 
 class CheckpointExporter:
-    """Runs exports and holds backup checkpoints; implements `node.clients.sync_request.RdbExporter`."""
+    """Runs exports and holds backup checkpoints; implements `node.sessions.sync_request.RdbExporter`."""
 
     def __init__(
         self,

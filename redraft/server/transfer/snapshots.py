@@ -31,8 +31,8 @@ import trio
 
 from redraft.errors import CommandError, CorruptDataError, DiskFullError, RedraftError, StorageError, reason_of
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
-from redraft.node.clients.session import Session
 from redraft.node.node import Node
+from redraft.node.sessions.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.handshake import HandshakeError

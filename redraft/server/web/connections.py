@@ -13,9 +13,9 @@ import trio
 
 from redraft.acl.user import User
 from redraft.http.view import UnavailableError
-from redraft.node.clients.client_info import HTTP_CLIENT_ADDRESS
-from redraft.node.clients.session import Session
 from redraft.node.node import Node
+from redraft.node.sessions.client_info import HTTP_CLIENT_ADDRESS
+from redraft.node.sessions.session import Session
 from redraft.server.net.acceptor import Acceptor
 from redraft.server.net.resp_client import Client, StepError, Words, open_in_process
 

@@ -8,9 +8,9 @@ from heapq import nlargest
 from typing import Any
 
 from redraft.ids import GroupId
-from redraft.node.clients.client_info import describe, is_redis_client
 from redraft.node.node import Node
 from redraft.node.replica.leader_history import LeaderChange
+from redraft.node.sessions.client_info import describe, is_redis_client
 from redraft.node.status import value_cache
 
 MAX_ROWS = 20

@@ -9,10 +9,10 @@ import pytest
 
 from redraft.commands.command import Command
 from redraft.errors import CommandError
-from redraft.node.clients.origin import Origin, SessionKind
-from redraft.node.clients.session import Session
 from redraft.node.loop.client_input import BATCHING_CLIENTS_PER_SHARD
 from redraft.node.replica.access.shard_access import ShardAccess
+from redraft.node.sessions.origin import Origin, SessionKind
+from redraft.node.sessions.session import Session
 from redraft.shard.batch import Transaction
 from support.fleet import Fleet, say
 from support.processes import ReplyError

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from redraft.node.base.timers import MIN_COMPACTION_SIZE, Timers
-from redraft.node.clients.session import Session
+from redraft.node.sessions.session import Session
 from support.cross_shard import A, B, sharded_fleet
 from support.fleet import Fleet, say
 from support.world import World

@@ -13,14 +13,14 @@ from redraft.error_codes import NO_LEADER, NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.levels import NEWEST
 from redraft.node.base import wait_limit
 from redraft.node.forwarding.request_handler import RequestHandler
-from redraft.node.migration.manager import MigrationManager
+from redraft.node.placement.migration.manager import MigrationManager
 from redraft.node.routing.held_sessions import HOLD_MS
-from redraft.node.transactions import coordinator
-from redraft.node.transactions.coordinator import Coordinator
-from redraft.node.transactions.lock_set import LockSet
+from redraft.node.transactions.commit import coordinator
+from redraft.node.transactions.commit.coordinator import Coordinator
+from redraft.node.transactions.commit.lock_set import LockSet
+from redraft.node.transactions.commit.speculation import Speculation
 from redraft.node.transactions.participant.branches import Branches
 from redraft.node.transactions.participant.participant import Participant
-from redraft.node.transactions.speculation import Speculation
 from redraft.raft.leader import Leader
 from redraft.slots import key_slot
 from support.cross_shard import A, B, C, D, run, sharded_fleet, start

@@ -8,7 +8,7 @@ import pytest
 
 from redraft.commands.table import TABLE
 from redraft.errors import CommandError
-from redraft.node.clients.blocked import Blocked, WaitKind
+from redraft.node.sessions.blocked import Blocked, WaitKind
 from support.processes import ReplyError
 from support.world import Client, World
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from redraft.node.clients.migrate_request import Migration
+from redraft.node.sessions.migrate_request import Migration
 from redraft.resp.reply import OK
 from support.processes import ReplyError
 from support.world import World

@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 
 from redraft.ids import GroupId, NodeId
-from redraft.node.migration.internal_client import InternalClient
+from redraft.node.placement.migration.internal_client import InternalClient
 from redraft.slots import in_ranges, key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.shards import finish_moves, fleet_of_four, no_move_begins

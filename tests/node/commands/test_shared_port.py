@@ -8,8 +8,8 @@ import pytest
 
 from redraft.ids import NodeId
 from redraft.node.base.shared_config import PauseChange
-from redraft.node.clients.client_ids import ID_LIMIT, PREFIXES, SERIALS, client_ids, is_issued_by
-from redraft.node.clients.gather import CHANGE, INSPECTION
+from redraft.node.sessions.client_ids import ID_LIMIT, PREFIXES, SERIALS, client_ids, is_issued_by
+from redraft.node.sessions.gather import CHANGE, INSPECTION
 from support.fleet import RAFT_TICK_MS, Fleet
 from support.processes import ReplyError
 from support.shards import ShardedWorld, fleet_of_two_shards, know_each_other, run_with_jobs

@@ -18,7 +18,7 @@ import pytest
 from redraft.commands.all import TABLE
 from redraft.commands.command import Command, Kind
 from redraft.ids import Index, NodeId, Term
-from redraft.node.clients.session import Session
+from redraft.node.sessions.session import Session
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.outbox import Answer, Frame, Request, decode_frame
 from redraft.raft.messages import Append

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from redraft.node.clients import memory_limits
+from redraft.node.sessions import memory_limits
 from redraft.node.status.metrics import scrape
 from redraft.resp import budget
 from support.cross_shard import LAYOUTS, A, B, C, D, key_in, sharded_fleet

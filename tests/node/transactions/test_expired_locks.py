@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.node.transactions.attempt import COSTLY_NS, MAX_EXPIRED_ATTEMPTS, MAX_RETRIES, TOO_SLOW
-from redraft.node.transactions.lock_set import LockSet
+from redraft.node.transactions.commit.attempt import COSTLY_NS, MAX_EXPIRED_ATTEMPTS, MAX_RETRIES, TOO_SLOW
+from redraft.node.transactions.commit.lock_set import LockSet
 from redraft.node.transactions.participant.branches import Branches
 from support.cross_shard import A, B, key_in, run, sharded_fleet, start
 

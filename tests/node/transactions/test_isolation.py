@@ -6,10 +6,10 @@ from unittest import mock
 
 import pytest
 
-from redraft.node.transactions import coverage
 from redraft.node.transactions.participant.branches import Branches
 from redraft.node.transactions.participant.outcomes import Outcomes
 from redraft.node.transactions.participant.participant import Participant
+from redraft.node.transactions.prediction import coverage
 from redraft.slots import key_slot
 from support.cross_shard import LAYOUTS, A, B, C, D, key_in, prepared, run, sharded_fleet, start
 

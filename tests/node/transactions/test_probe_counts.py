@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from redraft.node.transactions import execution
-from redraft.node.transactions.remote_shard import RemoteShard
+from redraft.node.transactions.prediction.remote_shard import RemoteShard
 from support.cross_shard import A, B, C, sharded_fleet
 from support.fleet import Fleet
 

@@ -18,7 +18,7 @@ import trio.testing
 from redraft.config.settings import Settings
 from redraft.ids import NodeId
 from redraft.node.base.state import ShutdownRequest
-from redraft.node.clients.session import Session
+from redraft.node.sessions.session import Session
 from redraft.node.shards.ready_loop import Persist
 from redraft.node.transport.framing import FrameDecoder
 from redraft.server.loop.reactor import (

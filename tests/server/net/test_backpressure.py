@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from unittest import mock
 
-from redraft.node.clients.time_slices import TIME_SLICE_NS
+from redraft.node.sessions.time_slices import TIME_SLICE_NS
 from redraft.server.net.backpressure import STALL_NS
 from redraft.server.net.connection import Connection
 from redraft.server.net.writer import Writer

@@ -13,7 +13,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from redraft.node.clients.migrate_request import WRITING, Migration
+from redraft.node.sessions.migrate_request import WRITING, Migration
 from redraft.resp.client import ErrorReply
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.resp_client import Client, StepError, Words

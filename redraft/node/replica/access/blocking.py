@@ -46,15 +46,15 @@ from redraft.levels import TRANSACTIONS, WAITER_ORDER
 from redraft.node.base.events import Event
 from redraft.node.base.state import ShardState
 from redraft.node.base.timers import Timer
-from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.origin import SessionKind
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.core import NodeCore
 from redraft.node.replica.access.claim_timers import ClaimTimers
 from redraft.node.replica.access.proxy_sessions import ProxySessions
 from redraft.node.replica.access.shard_access import LoggedWait, ShardAccess, WaitReceiver
 from redraft.node.replica.locks.waiter_keys import source_keys
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.origin import SessionKind
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.resp.reply import NIL_ARRAY
 from redraft.slots import key_slot
 

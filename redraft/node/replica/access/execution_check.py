@@ -23,7 +23,7 @@ from redraft.errors import CommandError
 from redraft.node.base.read_permit import PermitKind, ReadPermit, StalePermitError
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import ShardState
-from redraft.node.clients.session import Session
+from redraft.node.sessions.session import Session
 from redraft.slots import key_slot, slots_of
 
 _LEADER = PermitKind.LEADER  # an enum member lookup costs as much as a call

@@ -18,11 +18,11 @@ from redraft.commands.table import CommandTable
 from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SCANS, SELECTS, WATCHES
 from redraft.errors import CommandError
 from redraft.keyspace.key_set import REQUESTS, KeySet
-from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.replica.access.proxy_sessions import ProxySessions
 from redraft.node.replica.locks.table import LockTable, Turn
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.shard.cold_keys import command_of
 from redraft.shard.shard import Shard
 

@@ -9,13 +9,13 @@ from redraft.errors import CommandError
 from redraft.ids import GroupId, NodeId
 from redraft.levels import EXACTLY_ONCE
 from redraft.node.base.state import ShardState
-from redraft.node.clients.internal_sessions import new_internal_session
-from redraft.node.clients.origin import Origin, SessionKind
-from redraft.node.clients.recording import Recording
-from redraft.node.clients.session import Session
-from redraft.node.clients.unknown_outcome import may_contain_lost_leader
 from redraft.node.core import NodeCore
 from redraft.node.peers.inbound import MAX_FRAME_BYTES
+from redraft.node.sessions.internal_sessions import new_internal_session
+from redraft.node.sessions.origin import Origin, SessionKind
+from redraft.node.sessions.recording import Recording
+from redraft.node.sessions.session import Session
+from redraft.node.sessions.unknown_outcome import may_contain_lost_leader
 from redraft.node.transport.outbox import Answer, AnswerKind, Request, refusal
 from redraft.resp.encoder import encode, encode_all
 from redraft.resp.parser import Limits, RequestParser

@@ -12,11 +12,11 @@ from redraft.commands.command import Command
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED
 from redraft.keyspace.cold.store import ColdKey
-from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
 from redraft.node.replica.access.lock_gate import affects_later_calls
 from redraft.node.replica.access.prefetcher import LOOKAHEAD_BYTES, Prefetcher
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.session import Session
 from redraft.shard import cold_keys
 from redraft.shard.shard import Shard
 

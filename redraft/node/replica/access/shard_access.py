@@ -10,7 +10,6 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from redraft.commands.command import Command, Kind, Reply
-from redraft.node.clients.session import ReplyMode, Session
 from redraft.node.replica.access.execution_check import ExecutionCheck
 from redraft.node.replica.access.expiry import ActiveExpiry
 from redraft.node.replica.access.lock_gate import LockGate
@@ -18,6 +17,7 @@ from redraft.node.replica.access.prepared_keys import PreparedKeys
 from redraft.node.replica.access.session_prefetch import SessionPrefetch
 from redraft.node.replica.access.watches import Watches
 from redraft.node.replica.locks.table import LockTable
+from redraft.node.sessions.session import ReplyMode, Session
 from redraft.shard.batch import Recipients, Run, Transaction
 from redraft.shard.mixed import UNLIMITED_NS, WRITE, Mixed
 from redraft.shard.shard import Shard

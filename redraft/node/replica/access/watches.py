@@ -40,8 +40,8 @@ from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.database import Database
 from redraft.levels import WATCH_RECORDS
 from redraft.node.base.events import Event
-from redraft.node.clients.origin import SessionKind
 from redraft.node.replica.access.key_history import KeyHistory
+from redraft.node.sessions.origin import SessionKind
 from redraft.shard import entry
 from redraft.shard.batch import NEVER_MS, Batch
 from redraft.shard.watch_record import WatchRecord
@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from redraft.keyspace.ownership import Ownership
     from redraft.keyspace.waiters import DbKey
     from redraft.node.base.state import NodeState, ShardState
-    from redraft.node.clients.session import Session
+    from redraft.node.sessions.session import Session
     from redraft.shard.shard import Shard
 
 

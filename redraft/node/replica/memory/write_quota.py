@@ -24,8 +24,8 @@ from redraft.config.settings import Settings
 from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.waiters import DbKey
-from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.replica.memory.memory_quota import MAX_GROWTH, MemoryQuota
+from redraft.node.sessions.memory_limits import MemoryLimits
 from redraft.shard.shard import Shard
 from redraft.shard.speculation_meter import UNCHECKED_BYTES
 

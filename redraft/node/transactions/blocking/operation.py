@@ -16,13 +16,13 @@ from redraft.ids import NodeId
 from redraft.keyspace.key_set import KeySet
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.timers import Timer
-from redraft.node.clients.pause import changes_data
-from redraft.node.clients.session import NO_REPLY, Session
-from redraft.node.transactions.calls import ShardCalls
+from redraft.node.sessions.pause import changes_data
+from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.node.transactions.client_operations import SPECULATIVE_WEIGHT
 from redraft.node.transactions.execution import Execution, UnitState
 from redraft.node.transactions.footprint import shards_of
 from redraft.node.transactions.operation import Operation
+from redraft.node.transactions.prediction.calls import ShardCalls
 from redraft.resp.reply import NIL_ARRAY
 
 

@@ -19,10 +19,10 @@ from redraft.commands.command import Command, Reply
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId
 from redraft.node.base.slot_map import shard_index_of
-from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.replica.access.blocking import TOKEN_BITS
 from redraft.node.services import NodeServices
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.blocking.operation import TryOperation, Wait
 from redraft.node.transactions.operation import Operation

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from redraft.commands.command import Command, Reply
-from redraft.node.transactions.calls import ShardCalls
 from redraft.node.transactions.multikey import elements, evaluation, fan_out, streams
+from redraft.node.transactions.prediction.calls import ShardCalls
 from redraft.node.transactions.splitting import is_splittable
 
 Strategy = Callable[[ShardCalls, Command, list[bytes], int], Reply]

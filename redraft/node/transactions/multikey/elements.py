@@ -6,8 +6,8 @@ from redraft.commands.command import Command, Reply
 from redraft.commands.key_finders import NumkeysFinder
 from redraft.commands.lists import move_ends
 from redraft.errors import CommandError
-from redraft.node.transactions.calls import ShardCalls
 from redraft.node.transactions.multikey.scratch import reply_without_keys
+from redraft.node.transactions.prediction.calls import ShardCalls
 
 
 def pop_first(calls: ShardCalls, command: Command, argv: list[bytes], database: int) -> Reply:

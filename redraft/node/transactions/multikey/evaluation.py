@@ -16,9 +16,9 @@ import msgspec
 
 from redraft.commands.command import Command, Reply
 from redraft.errors import CommandError
-from redraft.node.transactions.calls import ShardCalls
 from redraft.node.transactions.multikey import shard_reads
 from redraft.node.transactions.multikey.fan_out import checked, keys_by_shard
+from redraft.node.transactions.prediction.calls import ShardCalls
 
 SMALL_MEMBERS = 128
 """Values up to this size are fetched before the evaluating shard is chosen, which saves a round trip."""

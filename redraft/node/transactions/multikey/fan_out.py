@@ -13,8 +13,8 @@ from redraft.commands.context import Context
 from redraft.commands.keys import dbsize, randomkey
 from redraft.errors import CommandError
 from redraft.keyspace.scan_index import FIRST_POSITION, POSITIONS, scan_position
-from redraft.node.transactions.calls import ShardCalls
 from redraft.node.transactions.multikey.shard_reads import internal_read
+from redraft.node.transactions.prediction.calls import ShardCalls
 from redraft.node.transactions.splitting import policy_of, split_by_keys
 
 

@@ -12,7 +12,7 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.waiters import DbKey
 from redraft.levels import KEEPS_REDIS_7
 from redraft.node.replica.memory.write_quota import NO_MEMORY
-from redraft.node.transactions.calls import ShardCalls
+from redraft.node.transactions.prediction.calls import ShardCalls
 from redraft.shard.event_emitter import EventEmitter
 from redraft.shard.invocation import invoke
 from redraft.values.value import AnyValue

@@ -5,10 +5,10 @@ from __future__ import annotations
 from redraft.commands.command import Command, Kind, Reply
 from redraft.commands.context import Context
 from redraft.commands.stream_arguments import parse_read
-from redraft.node.transactions.calls import ShardCalls
 from redraft.node.transactions.multikey.fan_out import checked
 from redraft.node.transactions.multikey.scratch import reply_without_keys
 from redraft.node.transactions.multikey.shard_reads import internal_read
+from redraft.node.transactions.prediction.calls import ShardCalls
 from redraft.resp.reply import NIL_ARRAY, OK, PairMap
 
 

@@ -14,9 +14,9 @@ from redraft.error_codes import NO_LEADER
 from redraft.ids import NodeId
 from redraft.keyspace.key_set import INDEXES, REQUESTS, KeySet, whole_shard
 from redraft.keyspace.transactions import Mark
-from redraft.node.clients.session import Session
 from redraft.node.replica.locks.table import KeyLock
 from redraft.node.services import NodeServices
+from redraft.node.sessions.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.availability import logged_slots
 from redraft.node.transactions.messenger import Messenger

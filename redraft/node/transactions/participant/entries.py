@@ -9,8 +9,8 @@ from redraft.error_codes import NO_DISK
 from redraft.ids import NodeId
 from redraft.keyspace.key_set import KeySet, encode_keys
 from redraft.levels import TRANSACTIONS
-from redraft.node.clients.no_touch import enable_exemptions
 from redraft.node.services import NodeServices
+from redraft.node.sessions.no_touch import enable_exemptions
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.participant.branches import Branch
 from redraft.node.transactions.recorded_replies import plan_sections

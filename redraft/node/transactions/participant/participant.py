@@ -23,8 +23,8 @@ from redraft.node.transactions.participant.entries import (
 )
 from redraft.node.transactions.participant.outcomes import Outcomes
 from redraft.node.transactions.participant.preview import check_preview
+from redraft.node.transactions.prediction.probes import run_probe
 from redraft.node.transactions.prefetch import message_keys
-from redraft.node.transactions.probes import run_probe
 from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transactions.sections import encode_replies
 from redraft.node.transactions.statistics import TransactionStatistics

@@ -1,1 +1,0 @@
-"""Client sessions: their state, scheduling, reply limits and Pub/Sub."""

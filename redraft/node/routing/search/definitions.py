@@ -1,0 +1,198 @@
+"""FT.CREATE, FT.DROPINDEX and FT._LIST."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from redraft.acl.requirements import READ, READ_WRITE
+from redraft.commands import errors
+from redraft.commands.command import Reply
+from redraft.commands.grammar import Grammar, Option, bounded
+from redraft.commands.search_indexes import drop_locks
+from redraft.errors import CommandError
+from redraft.keyspace.indexes import Definition, encode_definitions
+from redraft.keyspace.key_set import INDEXES, KeySet
+from redraft.node.routing.search.arguments import language, listed, not_supported, one_of, parse_options, unexpected
+from redraft.node.routing.search.shards import Shards, coordinated, search_command
+from redraft.resp.reply import OK, SetReply
+from redraft.search.messages import Exists, Names
+from redraft.search.numbers import maybe_number
+from redraft.search.schema import ELEMENT_BYTES, GEO, METRICS, NUMERIC, TAG, TEXT, VECTOR, Field, Schema, VectorOptions
+from redraft.search.unicode import lowered
+from redraft.values.json.path_syntax import parse_path
+
+UNKNOWN_INDEX = "Unknown index name"
+MAX_INDEXES, MAX_FIELDS, MAX_PREFIXES, MAX_DIMENSIONS = 256, 1024, 128, 32_768
+MAX_DEFINITION_BYTES = 128 << 10
+
+
+def _number(name: str, high: float) -> Any:
+    def convert(word: bytes) -> float:
+        if (number := maybe_number(word)) is None or not 0 <= number <= high:
+            raise CommandError(f"ERR {name} takes a number from 0 to {high:g}")
+        return number
+
+    return convert
+
+
+def _separator(word: bytes) -> bytes:
+    if len(word) != 1:
+        raise CommandError("ERR a SEPARATOR is one byte")
+    return word
+
+
+_INDEX_OPTIONS = Grammar(
+    Option(b"on", one_of("key type", "HASH", "JSON")),
+    Option(b"prefix", read=listed("PREFIX", MAX_PREFIXES), once=True),
+    Option(b"language", language),
+    Option(b"score", _number("SCORE", 1)),
+    Option(b"stopwords", read=listed("STOPWORDS"), once=True),
+)
+_FLAGS = b"sortable unf noindex indexmissing"
+_FIELD_OPTIONS = {
+    TEXT: Grammar(Option(_FLAGS + b" nostem indexempty withsuffixtrie"), Option(b"weight", _number("WEIGHT", 1e6))),
+    TAG: Grammar(Option(_FLAGS + b" casesensitive indexempty withsuffixtrie"), Option(b"separator", _separator)),
+    NUMERIC: Grammar(Option(_FLAGS)),
+    GEO: Grammar(Option(_FLAGS)),
+    VECTOR: Grammar(Option(b"indexmissing")),
+}
+_KINDS = one_of("field type", *_FIELD_OPTIONS)
+_TYPE_NAMES = (b"as", b"geoshape", *(each.lower().encode() for each in _FIELD_OPTIONS))
+_VECTOR_OPTIONS = Grammar(
+    Option(b"type", one_of("vector type", *ELEMENT_BYTES)),
+    Option(b"dim", bounded(1, f"ERR DIM takes a number from 1 to {MAX_DIMENSIONS}", high=MAX_DIMENSIONS)),
+    Option(b"distance_metric", one_of("distance metric", *METRICS)),
+    Option(b"m ef_construction ef_runtime epsilon initial_cap block_size", _number("a vector parameter", 1e9)),
+)
+
+
+def _vector(argv: list[bytes], at: int) -> tuple[VectorOptions, int]:
+    if at + 1 >= len(argv):
+        raise CommandError("ERR a VECTOR field needs an algorithm and parameters")
+    algorithm = one_of("vector algorithm", "FLAT", "HNSW")(argv[at])
+    words, at = listed("a vector algorithm")(argv, at + 1, None)
+    found = parse_options(_VECTOR_OPTIONS, words, 0)
+    if not found.keys() >= {b"type", b"dim", b"distance_metric"}:
+        raise CommandError("ERR a VECTOR field needs TYPE, DIM and DISTANCE_METRIC")
+    required = found.pop(b"type"), found.pop(b"dim"), found.pop(b"distance_metric")
+    return VectorOptions(algorithm, *required, tuple((name, b"%.12g" % each) for name, each in found.items())), at
+
+
+def _field(argv: list[bytes], at: int, *, is_json: bool) -> tuple[Field, int]:
+    identifier = name = argv[at]
+    if at + 1 == len(argv) or argv[at + 1].lower() not in _TYPE_NAMES:
+        raise CommandError(
+            f"ERR {errors.printable(identifier, 64)} is neither a supported option nor a field with a supported type"
+        )
+    if argv[at + 1].lower() == b"as":
+        if at + 3 >= len(argv):
+            raise CommandError("ERR AS needs a name and a field type")
+        name, at = argv[at + 2], at + 2
+    if is_json and parse_path(identifier).is_legacy:
+        raise CommandError(f"ERR the path {errors.printable(identifier, 64)} must start with $")
+    kind, at = _KINDS(argv[at + 1]), at + 2
+    vector, at = _vector(argv, at) if kind == VECTOR else (None, at)
+    end = at  # a field may be named like an option, as in `weight NUMERIC`
+    while end < len(argv) and not (
+        end + 1 < len(argv) and argv[end + 1].lower() in _TYPE_NAMES and _starts_field(argv, end)
+    ):
+        end += 1
+    found, at = _FIELD_OPTIONS[kind].parse_prefix(argv[:end], at)
+    if at < end and _FIELD_OPTIONS[kind].has_keyword(argv[at]):
+        raise unexpected(_FIELD_OPTIONS[kind], argv[at])
+    separator = found.pop(b"separator", b"," if kind == TAG and not is_json else b"")
+    weight = found.pop(b"weight", 1.0)
+    return Field(
+        identifier, name, kind, tuple(sorted(each.upper().decode() for each in found)), separator, weight, vector
+    ), at
+
+
+def _starts_field(argv: list[bytes], at: int) -> bool:
+    """Whether a word before `AS` or a type is a field. In `SORTABLE text TEXT`, the second one is."""
+    if argv[at + 1].lower() == b"as":
+        return True
+    run = next((end for end in range(at + 1, len(argv)) if argv[end].lower() not in _TYPE_NAMES), len(argv)) - at - 1
+    ends_at_alias = argv[at + run].lower() == b"as"
+    return (run - 2 * ends_at_alias) % 2 == 1
+
+
+def parse_definition(argv: list[bytes]) -> Definition:
+    """The definition in a call of FT.CREATE. Raises CommandError."""
+    if sum(map(len, argv)) + len(argv) > MAX_DEFINITION_BYTES:
+        raise CommandError(f"ERR an index definition may have at most {MAX_DEFINITION_BYTES} bytes")
+    options, at = _INDEX_OPTIONS.parse_prefix(argv, 2)
+    if at < len(argv) and argv[at].lower() != b"schema":
+        raise unexpected(_INDEX_OPTIONS, argv[at])
+    is_json, fields, at = options.get(b"on") == "JSON", dict[bytes, Field](), at + 1
+    while at < len(argv) and len(fields) <= MAX_FIELDS:
+        field, at = _field(argv, at, is_json=is_json)
+        if fields.setdefault(field.name, field) is not field:
+            raise CommandError(f"Duplicate field in schema - {errors.printable(field.name, 64)}")
+    if not 0 < len(fields) <= MAX_FIELDS:
+        raise CommandError(f"ERR an index needs SCHEMA with 1 to {MAX_FIELDS} fields")
+    stopwords = tuple(sorted({*map(lowered, options[b"stopwords"])})) if b"stopwords" in options else None
+    schema = Schema(
+        is_json, (*fields.values(),), options.get(b"language", "english"), options.get(b"score", 1.0), stopwords
+    )
+    return Definition(tuple(options.get(b"prefix") or [b""]), msgspec.msgpack.encode(schema))
+
+
+def _creation_locks(argv: list[bytes]) -> KeySet:
+    """A search in the same transaction needs the prefixes, which the shards do not know yet."""
+    keys = KeySet(writes={INDEXES})
+    with suppress(CommandError):
+        keys.add_prefixes(_INDEX_OPTIONS.parse_prefix(argv, 2)[0].get(b"prefix") or [b""], writes=False)
+    return keys
+
+
+@search_command(
+    "FT.CREATE", -5, "write denyoom", summary="Create an index on hashes or JSON documents", locks=_creation_locks,
+    complexity="O(1); the existing keys are indexed in the background.",
+    syntax="index:string [ON (HASH|JSON)] [PREFIX count prefix...] [LANGUAGE language] [SCORE score] "
+    "[STOPWORDS count stopword...] SCHEMA {identifier [AS name] type [option...]}...",
+)  # fmt: skip
+@coordinated
+def create(shards: Shards, argv: list[bytes]) -> Reply:
+    if shards.database:
+        raise CommandError("Cannot create index on db != 0")
+    shards.require_access(definition := parse_definition(argv), READ)
+    if argv[1] in (names := _names(shards)):
+        raise CommandError("Index already exists")
+    if len(names) >= MAX_INDEXES:
+        raise CommandError(f"ERR there may be at most {MAX_INDEXES} indexes")
+    shards.write(b"INDEX", encode_definitions({argv[1]: definition}))
+    return OK
+
+
+@search_command(
+    "FT.DROPINDEX", -2, "write", summary="Drop an index, and with DD delete its documents", syntax="index:string [DD]",
+    complexity="O(1), or with DD O(N) where N is the number of keys with the index's prefixes.",
+    locks=lambda argv: drop_locks(argv[1], deletes_keys=len(argv) > 2),
+)  # fmt: skip
+@coordinated
+def drop(shards: Shards, argv: list[bytes]) -> Reply:
+    for position, word in enumerate(argv[2:]):
+        if position or word.lower() != b"dd":
+            raise not_supported(word)
+    if not (definitions := [each.definition for each in shards.ask(Exists(argv[1], 0)) if each.definition]):
+        raise CommandError(UNKNOWN_INDEX)
+    for each in dict.fromkeys(definitions):
+        shards.require_access(each, READ_WRITE if len(argv) > 2 else READ)
+    shards.write(b"DROP-INDEX", argv[1], *[b"DD"] * (len(argv) - 2))
+    shards.calls.defer(partial(shards.calls.node.cursors.close_all, argv[1]))
+    return OK
+
+
+def _names(shards: Shards) -> list[bytes]:
+    first, *others = (each.names for each in shards.ask(Names(b"", 0)))
+    return sorted({*first}.intersection(*others))
+
+
+@search_command("FT._LIST", 1, "readonly", summary="List the indexes", locks=lambda argv: KeySet(reads={INDEXES}))
+@coordinated
+def list_indexes(shards: Shards, argv: list[bytes]) -> Reply:
+    return SetReply(_names(shards))

@@ -1,0 +1,81 @@
+"""FT.INFO, from which client libraries rebuild schemas."""
+
+from __future__ import annotations
+
+from itertools import chain
+from typing import Any
+
+from redraft.commands.command import Reply
+from redraft.node.routing.search.definitions import UNKNOWN_INDEX
+from redraft.node.routing.search.shards import Shards, coordinated, reading_locks, search_command
+from redraft.resp.reply import ByProtocol, Map
+from redraft.search.messages import Describe
+from redraft.search.numbers import format_number
+from redraft.search.schema import TAG, TEXT, Field, VectorOptions, schema_of
+from redraft.search.work import MAX_WORK
+
+_HNSW_DEFAULTS = {b"m": b"16", b"ef_construction": b"200"}
+
+
+def _vector_options(options: VectorOptions) -> list[tuple[bytes, Any]]:
+    pairs: list[tuple[bytes, Any]] = [
+        (b"algorithm", options.algorithm.encode()),
+        (b"data_type", options.element_type.encode()),
+        (b"dim", options.dimensions),
+        (b"distance_metric", options.metric.encode()),
+    ]
+    if options.algorithm == "HNSW":
+        tuning = _HNSW_DEFAULTS | dict(options.tuning)
+        pairs += [(b"M", int(float(tuning[b"m"]))), (b"ef_construction", int(float(tuning[b"ef_construction"])))]
+    return pairs
+
+
+def _attribute(field: Field) -> Reply:
+    pairs: list[tuple[bytes, Any]] = [
+        (b"identifier", field.identifier),
+        (b"attribute", field.name),
+        (b"type", field.kind.encode()),
+    ]
+    if field.kind == TEXT:
+        pairs.append((b"WEIGHT", format_number(field.weight)))
+    elif field.kind == TAG:
+        pairs.append((b"SEPARATOR", field.separator))
+    elif field.vector is not None:
+        pairs += _vector_options(field.vector)
+    flags = [each.encode() for each in field.flags]
+    return ByProtocol([*chain.from_iterable(pairs), *flags], Map([*pairs, (b"flags", flags)]))
+
+
+@search_command("FT.INFO", 2, "readonly", summary="Describe an index", syntax="index:string", locks=reading_locks)
+@coordinated
+def info(shards: Shards, argv: list[bytes]) -> Reply:
+    definition, answers = shards.read(Describe(argv[1], MAX_WORK), UNKNOWN_INDEX)
+    schema, parts = schema_of(definition), [each.progress for each in answers if each.progress]
+    documents, unindexed = sum([each.documents for each in parts]), sum([each.unindexed for each in parts])
+    failures = sum([each.failures for each in parts])
+    key, reason = min([each.first_failure for each in parts if each.first_failure], default=(b"N/A", "N/A"))
+    described = [
+        (b"key_type", b"JSON" if schema.is_json else b"HASH"),
+        (b"prefixes", list(definition.prefixes)),
+        (b"default_language", schema.language.encode()),
+        (b"default_score", schema.score),
+    ]
+    errors = [
+        (b"indexing failures", failures),
+        (b"last indexing error", reason.encode("latin-1")),
+        (b"last indexing error key", key),
+    ]
+    return Map([
+        (b"index_name", argv[1]),
+        (b"index_options", []),
+        (b"index_definition", Map(described)),
+        (b"attributes", list(map(_attribute, schema.fields))),
+        (b"num_docs", documents),
+        (b"num_terms", sum([each.terms for each in parts])),
+        (b"total_index_memory_sz_mb", sum([each.memory_bytes for each in parts]) / (1 << 20)),
+        (b"hash_indexing_failures", failures),
+        (b"indexing", int(unindexed > 0)),
+        (b"percent_indexed", documents / (documents + unindexed) if unindexed else 1.0),
+        *([] if schema.stopwords is None else [(b"stopwords_list", list(schema.stopwords))]),
+        (b"Index Errors", Map(errors)),
+    ])  # fmt: skip

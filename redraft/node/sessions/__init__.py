@@ -1,0 +1,1 @@
+"""Client sessions: their state, waits, held replies, shared batches and time slices; start with `session`."""

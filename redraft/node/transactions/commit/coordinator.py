@@ -1,0 +1,249 @@
+"""Queues a node's cross-shard operations, and commits them in concurrent batches.
+
+An operation stays in the queue while a running attempt has its keys, so those on a hot key form the next batch.
+Below feature level 25 there is one attempt at a time, since the ledgers then remember only a node's last commit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Hashable
+from functools import partial
+
+from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
+from redraft.ids import NodeId
+from redraft.keyspace.key_set import KeySet
+from redraft.levels import KEY_LOCKS, PAUSE_REPORTS
+from redraft.node.transactions.commit.attempt import Attempt
+from redraft.node.transactions.commit.batching import batches_of
+from redraft.node.transactions.commit.environment import Environment
+from redraft.node.transactions.commit.local_reads import read_merged
+from redraft.node.transactions.commit.pacer import Pacer
+from redraft.node.transactions.operation import Operation
+from redraft.node.transactions.prefetch import operation_keys
+from redraft.node.transport.transaction_messages import Done, Granted, LockReply, Vote
+
+MAX_BATCH_WEIGHT = 4000
+"""No more operations start together at this weight: a few time slices of work, or 4 MB."""
+FIRST_DELAY_NS, MAX_DELAY_NS = 4_000_000, 250_000_000
+"""The delay of an operation doubles each time that a shard is not ready for it."""
+
+
+class Coordinator:
+    """Runs attempts until each operation is completed or failed."""
+
+    def __init__(self, env: Environment) -> None:
+        self._env = env
+        self.queue: list[Operation] = []
+        self.prefetching: dict[Operation, None] = {}
+        """The operations that join the queue once their cold values are staged."""
+        self.attempts: dict[int, Attempt] = {}
+        """By transaction id."""
+        self._steps: dict[int, Generator[None, None, list[Operation]]] = {}
+        self._runnable: dict[int, None] = {}
+        self.polling: dict[int, None] = {}
+        self.pacer = Pacer(env.node.scheduler, env.node.clock, env.messenger.schedule)
+        self._map_version = env.slot_map.version
+        self._examined = 0
+        """The number of leading operations in the queue that cannot start until something changes."""
+        self._taken = KeySet()
+        """The keys of those operations and of the attempts, for which later operations wait."""
+        self._obstacles: dict[Hashable, KeySet] = {}
+        """By kind of operation, the keys for which a stuck attempt is waiting."""
+
+    def receive(self, message: LockReply | Vote) -> None:
+        """Pass a participant's message to its attempt."""
+        owner = message.transaction_id if isinstance(message, Vote) else self._env.tickets.owners.get(message.ticket, 0)
+        if (attempt := self.attempts.get(owner)) is not None:
+            self._runnable[owner] = None
+            if isinstance(message, Vote):
+                attempt.on_vote(message)
+            else:
+                attempt.receive(message)
+                if not isinstance(message, Granted | Done) and attempt.is_stuck:
+                    self.reconsider()
+
+    def on_link_lost(self, peer: NodeId) -> None:
+        """Give up the locks whose messages may be lost."""
+        for attempt in self.attempts.values():
+            attempt.locks.on_link_lost(peer)
+        self._runnable = dict.fromkeys(self.attempts)
+
+    def reconsider(self) -> None:
+        """Have `start` look at the whole queue again."""
+        self._examined = 0
+        self.pacer.running = self.pacer.running_weight = 0
+        for attempt in self.attempts.values():
+            if not attempt.is_stuck:
+                self.pacer.running += len(attempt.operations)
+                self.pacer.running_weight += attempt.weight
+
+    def advance(self) -> None:
+        """Continue the attempts for which something has happened."""
+        self._follow_slots()
+        self._runnable.update(self.polling)
+        self.polling.clear()
+        monotonic_ns = self._env.node.clock.monotonic_ns
+        while self._runnable:
+            runnable, self._runnable = self._runnable, {}
+            for number in runnable:
+                try:
+                    if number in self._steps:
+                        attempt, started_ns = self.attempts[number], monotonic_ns()
+                        next(self._steps[number])
+                        attempt.busy_ns += monotonic_ns() - started_ns
+                        if attempt.must_poll:
+                            self.polling[number] = None
+                except StopIteration as end:
+                    del self._steps[number]
+                    if not (attempt := self.attempts.pop(number)).has_replied:
+                        self.pacer.on_answered(len(attempt.operations) - len(end.value))
+                    if end.value:
+                        self.queue[:0] = end.value
+                        self._delay([each for each in end.value if each.is_delayed])
+                    self.reconsider()
+
+    def _delay(self, operations: list[Operation]) -> None:
+        node = self._env.node
+        for operation in operations:
+            operation.delay_ns = min(MAX_DELAY_NS, 2 * operation.delay_ns or FIRST_DELAY_NS)
+            node.registry.timers.at(node.clock.monotonic_ns() + operation.delay_ns, partial(self._resume, operation))
+
+    def _resume(self, operation: Operation) -> None:
+        operation.is_delayed, operation.waited_ticks = False, 0  # it has waited for work that is making progress
+        self.reconsider()
+        self._env.messenger.schedule()
+
+    def _follow_slots(self) -> None:
+        if self._map_version != self._env.slot_map.version:
+            self._map_version, self._runnable = self._env.slot_map.version, dict.fromkeys(self.attempts)
+            self.reconsider()
+
+    def can_start(self) -> bool:
+        """Whether `start` has anything to do."""
+        examined = self._examined if self._map_version == self._env.slot_map.version else 0
+        return len(self.queue) > examined and self.pacer.may_start(len(self.queue))
+
+    def start(self) -> None:
+        """Start attempts with the oldest operations whose shards are available and whose keys are not in use here."""
+        env = self._env
+        self._follow_slots()
+        self.pacer.on_started()
+        locks_keys = env.node.table.level >= KEY_LOCKS and all(each.locks_keys for each in self.attempts.values())
+        fresh, self.queue = self.queue[self._examined :], self.queue[: self._examined]
+        if env.node.disk.stalled_ms:
+            fresh = self._without_disk(fresh)
+        fresh = read_merged(env, fresh)
+        if not locks_keys and self.attempts:
+            self.queue += fresh
+            self._examined = len(self.queue)
+            return
+        ready = self._take_ready(fresh)
+        for batch in batches_of(ready, env.availability.placement_of) if locks_keys or not ready else [ready]:
+            attempt = Attempt(env, batch, self.attempts, locks_keys=locks_keys)
+            self.attempts[attempt.id], self._steps[attempt.id] = attempt, attempt.steps()
+            self._runnable[attempt.id] = None
+            self.pacer.running += len(batch)
+            self.pacer.running_weight += attempt.weight
+            self._taken.update(attempt.locks.keys)
+
+    def _without_disk(self, operations: list[Operation]) -> list[Operation]:
+        """Return the operations that need no disk, and fail the others. A prepared write would keep its keys locked."""
+        kept = []
+        for operation in operations:
+            if operation.only_reads and all(cold.is_staged() for cold in operation_keys(self._env.node, operation)):
+                kept.append(operation)
+            else:
+                operation.fail(NO_LEADER)
+        return kept
+
+    def _take_ready(self, operations: list[Operation]) -> list[Operation]:
+        """Return the operations that can start, and append the others to the queue."""
+        slot_map, outages = self._env.slot_map, self._env.availability.outages
+        if not self._examined:
+            self._find_taken()
+        ready, weight, position = [], 0, 0
+        while position < len(operations) and weight < MAX_BATCH_WEIGHT:
+            operation, position = operations[position], position + 1
+            if operation.map_version != slot_map.version:
+                operation.map_version = slot_map.version
+                operation.plan(slot_map)
+            if operation.shards.isdisjoint(outages) and not (operation.is_delayed or self._must_wait(operation)):
+                ready.append(operation)
+                weight += operation.weight
+            else:
+                self.queue.insert(self._examined, operation)
+                self._examined += 1
+        self.queue += operations[position:]
+        return ready
+
+    def _find_taken(self) -> None:
+        self._taken, self._obstacles = KeySet(), {}
+        for attempt in self.attempts.values():
+            if not attempt.is_stuck:
+                self._taken.update(attempt.locks.keys)
+            elif names := attempt.locks.obstacles():
+                self._obstacles.setdefault(attempt.operations[0].kind, KeySet()).writes.update(names)
+
+    def _must_wait(self, operation: Operation) -> bool:
+        keys = operation.keys
+        if operation.serves_waiter:  # the others may be waiting for it
+            rivals = [each for each in self.attempts.values() if each.operations[0].serves_waiter and not each.is_stuck]
+            return any(keys.conflicts(each.locks.keys) for each in rivals)
+        if operation.feeds_waiter:  # it goes first at the leader
+            return False
+        is_behind_stuck = self._obstacles and keys.conflicts(self._obstacles.get(operation.kind, KeySet()))
+        if is_behind_stuck and not self._env.messenger.is_late(operation.queued_ticks):  # later ones overtake it
+            return True
+        if must_wait := keys.conflicts(self._taken):
+            self._taken.update(keys)
+        return must_wait
+
+    def tick(self) -> None:
+        """Enforce timeouts. Called once per heartbeat interval."""
+        for attempt in self.attempts.values():
+            attempt.tick()
+        for operation in self.queue:
+            operation.queued_ticks += 1
+        self._limit_waits()
+        self._runnable = dict.fromkeys(self.attempts)
+        self.reconsider()
+        if errors := self._env.availability.tick({shard for each in self.queue for shard in each.shards}):
+            for operation in self.queue:
+                if not operation.shards.isdisjoint(errors):
+                    operation.refuse(errors)
+                    operation.map_version = 0
+
+    def _limit_waits(self) -> None:
+        """End the operations that have waited for too long. An attempt treats that as the loss of its leaders."""
+        max_ticks, excused = self._env.messenger.max_wait_ticks, set[int]()
+        if max_ticks and self._env.node.table.level < PAUSE_REPORTS:
+            return  # any wait may be for the end of a CLIENT PAUSE
+        for attempt in self.attempts.values():
+            if max_ticks and attempt.locks.is_excused:
+                excused.update(*[each.shards for each in attempt.operations])
+                continue
+            for operation in attempt.operations:
+                operation.waited_ticks += 1
+            if any(each.waited_ticks > max_ticks for each in attempt.operations):
+                attempt.locks.lose([*attempt.locks.claims])
+        waiting = [*self.queue, *self.prefetching]
+        for operation in waiting:
+            operation.waited_ticks += not excused or excused.isdisjoint(operation.shards)
+        if overdue := [each for each in waiting if each.waited_ticks > max_ticks]:
+            self.queue = [each for each in self.queue if each.waited_ticks <= max_ticks]
+            for operation in overdue:
+                self.prefetching.pop(operation, None)
+                operation.fail(NO_LEADER)
+
+    def fail_all(self) -> None:
+        """Fail all operations, because the node is shutting down."""
+        queue, self.queue = [*self.queue, *self.prefetching], []
+        self.prefetching.clear()
+        self.reconsider()
+        for number in list(self.attempts):
+            attempt = self.attempts.pop(number)
+            self._steps.pop(number).close()
+            for operation in () if attempt.has_replied else attempt.operations:
+                operation.fail(NO_LEADER if attempt.ballot is None or operation.is_read_only else UNKNOWN_OUTCOME)
+        for operation in queue:
+            operation.fail(NO_LEADER)

@@ -1,0 +1,1 @@
+"""Runs cross-shard scripts, predicting the replies of remote shards and confirming them with probes."""
