@@ -99,31 +99,46 @@ TRAITS = {
     PUBLISHES: "Publishes to the channel in its first argument.",
     URGENT: "An internal command that clients are waiting on. It is proposed without a batching delay.",
     MUST_LOG: "An internal command that is issued only once, so it outlasts the rejection of a held-back batch.",
-    ALONE: "An internal command with its own log entry, so that `node.placement.migration.payload_elision` can find
-    it.", BY_NODE: "A write that runs as a session command. The node issues the actual writes as an internal client.",
+    ALONE: "An internal command with its own log entry, so that `migration.payload_elision` can find it.",
+    BY_NODE: "A write that runs as a session command. The node issues the actual writes as an internal client.",
     WHILE_SUBSCRIBED: "Allowed in RESP2 subscriber mode, because its replies are distinguishable from messages.",
-    SUBSCRIBES: "Changes subscriptions, which need not wait until the peers know of earlier changes.", SPECULATIVE: (
-    "Its effects are unknown in advance, so the leader executes it speculatively and logs the resulting writes "
-    "instead (see `shard.speculation`)." ), MISSES: "A write whose lookups count as keyspace hits and misses (for SET,
-    only with GET).", NO_KEYMISS: "A read that emits no `keymiss` event.", IN_ONE_SHARD: "A keyless command that cannot
-    span several shards.", COORDINATED: ( "Its handler runs at the coordinator, even with one shard, and uses the shards
-    through internal commands " "(`node.routing.search`). It declares `locks`." ), NOT_TWICE: "A keyless command that
-    fails if it is repeated.", PICKS: "Runs on all shards, and one of their replies is returned.", SCANS: "Routed by the
-    slot encoded in its first argument, a cursor.", NO_TOUCH: "Does not update the LRU or LFU data of its keys (Redis:
-    LOOKUP_NOTOUCH).", ALWAYS_TOUCHES: "A read that counts as an access even after CLIENT NO-TOUCH.", CROSS_DATABASE:
-    "May create a key in another database.", NO_LOOKUP: "A read that counts neither as a hit nor as a miss.",
-    OPAQUE_REPLY: "A single-key read whose reply does not reveal whether the key exists.", REPORTS_DATA: "A session
-    command that reports on local data, which must include the session's own writes.", COUNTS_HITS: "A multi-key read
-    whose handler counts its keyspace hits and misses.", NULL_IS_MISS: "A single-key read that returns null only if the
-    key is missing.", NAMES_WAITER: "An internal command that sets the waiter token of the next command.",
-    CARRIES_SCRIPT: "Its first argument is the source of a script.", NAMES_SCRIPT: "Its first argument is the SHA-1 of a
-    script.", READS_LIBRARY: "A session command that reports on scripts or functions, so a coordinator runs it like a
-    script.", IN_ANY_SHARD: "Tests whether things exist. For clients that see one server, it is enough that one shard
-    has them.", SAVES_FIRST: "It saves unless it has the option NOSAVE, so only that form is allowed while a script is
-    busy.", RETURNS_TIME: "Returns the time, which is frozen while a script runs.", BLOCKS_BY_OPTION: "It blocks only
-    with the option BLOCK.", TO_SHARD_CHANNEL: "It publishes to a shard channel, which no pattern matches.", STATELESS:
-    "A session command without side effects or data access, so one admission check covers a run.", WHILE_UNCONFIRMED: (
-    "An admin command that anonymous clients may run at a node that cannot confirm its users: it gives them no "
-    "credentials, and changes no settings, users, members or placement." ), SHOWS_CREDENTIALS: "Like
-    `while_unconfirmed`, but its reply may reveal users' passwords or hashes, if any exist.", } """Every trait, and what
-    it means."""
+    SUBSCRIBES: "Changes subscriptions, which need not wait until the peers know of earlier changes.",
+    SPECULATIVE: (
+        "Its effects are unknown in advance, so the leader executes it speculatively and logs the resulting writes "
+        "instead (see `shard.speculation`)."
+    ),
+    MISSES: "A write whose lookups count as keyspace hits and misses (for SET, only with GET).",
+    NO_KEYMISS: "A read that emits no `keymiss` event.",
+    IN_ONE_SHARD: "A keyless command that cannot span several shards.",
+    COORDINATED: (
+        "Its handler runs at the coordinator, even with one shard, and uses the shards through internal commands "
+        "(`routing.search`). It declares `locks`."
+    ),
+    NOT_TWICE: "A keyless command that fails if it is repeated.",
+    PICKS: "Runs on all shards, and one of their replies is returned.",
+    SCANS: "Routed by the slot encoded in its first argument, a cursor.",
+    NO_TOUCH: "Does not update the LRU or LFU data of its keys (Redis: LOOKUP_NOTOUCH).",
+    ALWAYS_TOUCHES: "A read that counts as an access even after CLIENT NO-TOUCH.",
+    CROSS_DATABASE: "May create a key in another database.",
+    NO_LOOKUP: "A read that counts neither as a hit nor as a miss.",
+    OPAQUE_REPLY: "A single-key read whose reply does not reveal whether the key exists.",
+    REPORTS_DATA: "A session command that reports on local data, which must include the session's own writes.",
+    COUNTS_HITS: "A multi-key read whose handler counts its keyspace hits and misses.",
+    NULL_IS_MISS: "A single-key read that returns null only if the key is missing.",
+    NAMES_WAITER: "An internal command that sets the waiter token of the next command.",
+    CARRIES_SCRIPT: "Its first argument is the source of a script.",
+    NAMES_SCRIPT: "Its first argument is the SHA-1 of a script.",
+    READS_LIBRARY: "A session command that reports on scripts or functions, so a coordinator runs it like a script.",
+    IN_ANY_SHARD: "Tests whether things exist. For clients that see one server, it is enough that one shard has them.",
+    SAVES_FIRST: "It saves unless it has the option NOSAVE, so only that form is allowed while a script is busy.",
+    RETURNS_TIME: "Returns the time, which is frozen while a script runs.",
+    BLOCKS_BY_OPTION: "It blocks only with the option BLOCK.",
+    TO_SHARD_CHANNEL: "It publishes to a shard channel, which no pattern matches.",
+    STATELESS: "A session command without side effects or data access, so one admission check covers a run.",
+    WHILE_UNCONFIRMED: (
+        "An admin command that anonymous clients may run at a node that cannot confirm its users: it gives them no "
+        "credentials, and changes no settings, users, members or placement."
+    ),
+    SHOWS_CREDENTIALS: "Like `while_unconfirmed`, but its reply may reveal users' passwords or hashes, if any exist.",
+}
+"""Every trait, and what it means."""

@@ -149,7 +149,7 @@ class Shard:
         self.read_clock.set_state(applied.time_ms)
         self._monotonic_ns = monotonic_ns
         self.is_speculation_paused = False
-        """Whether scripts have used up this tick's time budget. The driver resets it after each tick."""
+        """Whether scripts have used up this tick's time budget. The node resets it after each tick."""
         self.batch = Batch()
         """The open batch, which receives new commands."""
         self.queued: deque[Batch] = deque()

@@ -32,7 +32,6 @@ class ReadBatcher:
 
     def __init__(self, node: NodeCore[ShardState], state: ShardServices) -> None:
         self._node = node
-        self._state = state
         self._access = state.access
         self._registry = node.registry
         self._leadership = state.leadership

@@ -142,25 +142,24 @@ class Quiescence:
         return self.idle_threshold_ticks
 
     def stop_ticking(self, shard_ctx: ShardContext) -> None:
-        """Ignore a parked shard until it may be able to quiesce. A follower leaves that to its leader, and blocked
-        clients leave only through the log."""
+        """Ignore a parked shard until it may be able to quiesce. Its leader then also adjusts the shard's clock."""
         node, raft, threshold_ticks = self._node, shard_ctx.shard.raft, self._threshold_ticks()
         del node.ticking[shard_ctx]
         if (review := self._review_of.pop(shard_ctx, None)) is not None:
             review.cancel()
-        if raft.conf.is_unknown or (raft.leader is not None and not shard_ctx.shard.keyspace.waiters.by_token):
+        if raft.conf.is_unknown or raft.leader is not None:
             since = shard_ctx.active_at if shard_ctx.idle_ticks <= threshold_ticks else node.raft_ticks
             self._review_of[shard_ctx] = self._reviews.at(since + threshold_ticks + 1, shard_ctx.resume_ticking)
 
-    def select_for_maintenance(self, awake: Sequence[ShardContext]) -> Sequence[ShardContext]:
-        """Select the shards whose clocks, watermarks and timeouts this Raft tick processes: all awake ones, or a
+    def select_for_maintenance(self, ticking: Sequence[ShardContext]) -> Sequence[ShardContext]:
+        """Select the shards whose clocks, watermarks and timeouts this Raft tick processes: all ticking ones, or a
         rotating subset if there are many. Processing a thousand would starve their messages during a mass election.
         Raft's own ticks are never deferred."""
-        if len(awake) <= self.many_awake:
-            return awake
+        if len(ticking) <= self.many_awake:
+            return ticking
         return [
             shard_ctx
-            for shard_ctx in awake
+            for shard_ctx in ticking
             if not shard_ctx.shard_index or (shard_ctx.shard_index + self._node.raft_ticks) % MAINTENANCE_TICKS == 0
         ]
 

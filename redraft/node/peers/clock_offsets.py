@@ -102,6 +102,8 @@ class ClockOffsets:
         """The majority time at the last Raft tick, if known."""
         self.ticked_ns = 0
         """The monotonic time of the last Raft tick."""
+        self.jumped_ns = 0
+        """When the first shard, as a sole voter, last saw the wall clock jump ahead. Idle shards miss that moment."""
 
     def on_report(self, sender: NodeId, report: ClockReport) -> None:
         """Record a peer's clock report."""

@@ -204,7 +204,7 @@ class PeerWatermarks:
 
 
 def active_groups(node: NodeState[ShardState]) -> list[Group]:
-    """The metadata group and the non-quiescent shards, whose state may have changed."""
+    """The metadata group and the ticking shards, whose state may have changed."""
     return _groups_of(node, node.ticking)
 
 

@@ -279,7 +279,7 @@ class Reconciler:
     def _announce_leadership(self) -> None:
         """Announce the shards that this node leads to non-members. Receivers remember this, but it is repeated
         occasionally because older versions discard announcements for unknown shards. A removed member that may not know
-        of its removal is told on every tick, to keep it from campaigning."""
+        of its removal is told at each heartbeat, to keep it from campaigning."""
         node, table = self._node, self._node.config.metadata
         peers = (self._peers.linked_to() if table.copies else []) + self._peers.gateways()
         if not (peers or table.copies):

@@ -26,6 +26,7 @@ from __future__ import annotations
 
 import logging
 
+from redraft.ids import FIRST_SHARD_GROUP
 from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.peers.clock_offsets import SKEWED_MS, SYNCHRONIZED_MS, Span
@@ -160,7 +161,10 @@ class ShardClock:
             is_ahead = behind_ns > SKEWED_MS * MS
             if not is_ahead or not self._shard.raft.is_alone:
                 self._not_ahead_ns = now_ns
-            if is_ahead and (now_ns < self._may_step_until_ns or now_ns - self._not_ahead_ns >= SOLE_VOTER_STEP_NS):
+            elif self._shard.group == FIRST_SHARD_GROUP:
+                self._wall_clocks.jumped_ns = self._not_ahead_ns
+            ahead_ns = now_ns - max(self._not_ahead_ns, self._wall_clocks.jumped_ns)
+            if is_ahead and (now_ns < self._may_step_until_ns or ahead_ns >= SOLE_VOTER_STEP_NS):
                 log.warning("replicated clock stepped forward by %d ms to match the wall clocks", behind_ns // MS)
                 self._step(span.low_ns, now_ns, agreed=span.is_narrow())
             self.state.slew(*span, now_ns)

@@ -212,7 +212,7 @@ class SessionRegistry:
 
     def answer_proxies(self) -> None:
         """Remove proxy sessions from `outgoing` and send their responses. A proxy session may resume in a tick that
-        does not visit its shard: after a pause, in a later time slice, or after its slots have migrated."""
+        does not drive its shard: after a pause, in a later time slice, or after its slots have migrated."""
         proxies = self.proxies
         for proxy in [session for session in self.outgoing if session in proxies]:
             del self.outgoing[proxy]

@@ -125,6 +125,8 @@ class ReplicaLifecycle:
         """Replace the replica's data with a received snapshot."""
         log.info("shard %d: installing the snapshot of entry %d", self._shard.group, meta.index)
         self._replace(lambda: self._flusher.install(meta))
+        if self.ownership is not None:  # a slot may have left and returned within the snapshot
+            self.slots_index = meta.index
 
     def _replace(self, replace: Callable[[], None]) -> None:
         """Replace or clear the replica's data, and reset the state that depends on it."""

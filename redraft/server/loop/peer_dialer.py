@@ -40,9 +40,9 @@ HANDSHAKE_TIMEOUT_SECONDS = 5.0
 UNREACHABLE_GRACE_SECONDS = 2.0
 """Grace period before an unreachable peer is logged; it may still be starting."""
 POLL_SECONDS = 0.1
+"""Poll interval for membership changes and silent links."""
 LINKED_POLL_SECONDS = 0.4
 """While all links are up, they need only be checked once per ping interval."""
-"""Poll interval for membership changes and silent links."""
 
 
 class PeerClosedError(HandshakeError):

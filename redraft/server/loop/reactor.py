@@ -257,7 +257,8 @@ class Reactor:
             while node.persisting and not self.is_durable():
                 await trio.sleep(SHUTDOWN_POLL_SECONDS)
             next(node.finish_tick(self, has_input=False), None)
-            if not (node.persisting or (node.pending_writes() and node.wants_tick())):
+            may_propose = node.pending_writes() and any(each.shard.may_propose() for each in node.shards)
+            if not (node.persisting or may_propose):
                 break
         with trio.move_on_after(SHUTDOWN_DRAIN_SECONDS):
             while unsent := [each for each in self._connections.values() if each.unsent]:

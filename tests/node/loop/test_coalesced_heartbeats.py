@@ -66,3 +66,33 @@ def test_a_group_parks_without_a_follower_that_is_down():
 def test_no_group_parks_until_all_nodes_support_it(monkeypatch):
     monkeypatch.setattr(coalesced_heartbeats, "COALESCED_HEARTBEATS", NEWEST + 1)
     assert not any(raft.is_parked for raft in members(awake_fleet()))
+
+
+@pytest.mark.parametrize("command", ["BLPOP {c}q 0", "PING"], ids=["parked", "quiesced"])
+@pytest.mark.parametrize(("jump_ms", "survives"), [(500, True), (15_000, False)])
+def test_an_idle_sole_voter_follows_only_a_lasting_jump_of_the_wall_clock(command, jump_ms, survives):
+    fleet = balanced_fleet(1, 3)
+    client = fleet[1].connect()
+    say(fleet, fleet[1].connect(), "SET c 1 EX 600", command)
+    fleet.pass_time(15_000)
+    fleet[1].clock.wall_ms += 3_600_000
+    fleet.pass_time(jump_ms)
+    say(fleet, client, "SET {c}other 1")
+    fleet.pass_time(500)
+    assert say(fleet, client, "EXISTS c") == [survives]
+
+
+def test_a_parked_shard_quiesces_after_its_blocked_read_has_ended():
+    fleet = balanced_fleet(1, 3)
+    say(fleet, fleet[1].connect(), "XREAD BLOCK 5000 STREAMS c $")
+    fleet.pass_time(10_000)
+    assert fleet[1].node.shards[1].is_quiesced
+
+
+def test_a_cross_shard_read_counts_as_a_use_in_idle_shards():
+    fleet = balanced_fleet(1, 3)
+    client = fleet[1].connect()
+    say(fleet, client, "MSET b 1 c 1")
+    fleet.pass_time(10_000)
+    say(fleet, client, "MGET b c")
+    assert say(fleet, client, "OBJECT IDLETIME b") + say(fleet, client, "OBJECT IDLETIME c") == [0, 0]

@@ -35,7 +35,6 @@ class ImageRepair:
         integrity: Integrity,
     ) -> None:
         """`repairs` has those of all the node's shards."""
-        self._state = state
         self._shard = state.shard
         self._repairs = repairs
         self._leadership = leadership

@@ -153,6 +153,9 @@ def _holds_leases(env: Environment, shards: Iterable[int]) -> bool:
 def _one_instant(env: Environment, reads: dict[int, list[Run]]) -> Iterator[bool]:
     """Give the shards a common time. Yields False if one of their reads must wait for a log entry."""
     shards = [*map(env.node.shards.__getitem__, reads)]
+    for each in shards:
+        if each.cache_epoch != env.node.cache_epoch:
+            each.refresh()
     time_ms = max([each.clocks.now_ms() for each in shards], default=0)
     clocks = [(each.shard.read_clock, each.shard.read_clock.clock_ms) for each in shards]
     for clock, _ in clocks:
