@@ -127,6 +127,13 @@ class Fleet:
                     world.node.raft_tick()
             self.settle()
 
+    def quiesce_after(self, ticks: int) -> None:
+        """Change how long a shard must be idle to quiesce."""
+        for world in self.worlds.values():
+            world.node.timing.quiescence.idle_threshold_ticks = ticks
+            for shard_ctx in world.node.shards:
+                shard_ctx.resume_ticking()
+
     def elect(self, node: int = 1) -> None:
         """Make a node the leader of both groups."""
         self[node].node.config.raft.campaign()
@@ -207,5 +214,9 @@ def say(fleet: Fleet, client: Client, *lines: str) -> list[object]:
 @contextmanager
 def deaf(raft: RaftNode) -> Iterator[None]:
     """Drop the messages to one Raft instance, without affecting the node's other traffic."""
-    with mock.patch.object(raft, "step", return_value=None):
+    raft.on_input()
+    with (
+        mock.patch.object(raft, "step", return_value=None),
+        mock.patch.object(raft, "accept_coalesced", return_value=False),
+    ):
         yield

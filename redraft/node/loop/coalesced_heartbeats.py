@@ -131,11 +131,15 @@ class CoalescedHeartbeats:
                 self._park(group, ())
         elif self._last_indexes.get(group) != raft.last_index:
             self._last_indexes[group] = raft.last_index
-        elif not raft.is_quiesced and raft.can_park(absent := self._absent_from(raft)):
+        elif not raft.is_quiesced and raft.can_park(absent := self._unlinked(raft)):
             followers = sorted(raft.leader.followers.keys() - absent)
             if not followers or self._node.config.metadata.level >= COALESCED_HEARTBEATS:
                 self._park(group, followers)
                 raft.leader.catch_up = partial(self._catch_up, group)
+
+    def _unlinked(self, raft: RaftNode) -> Collection[NodeId]:
+        """The absent followers, except those that may still hear heartbeats."""
+        return {*self._absent_from(raft)}.difference(self._peers.links)
 
     def _park(self, group: GroupId, peers: Collection[NodeId]) -> None:
         raft = self._node.rafts[group]
@@ -167,7 +171,7 @@ class CoalescedHeartbeats:
             raft.leader.catch_up = None
             raft.skip_ticks(self._ticks - parked.tick)
         elif parked.peers:
-            raft.skip_ticks(self._ticks - self._heard_at[raft.leader_id])
+            raft.skip_ticks(self._ticks - self._heard_at[min(parked.peers)])
         if group != METADATA_GROUP:
             self._node.shards[shard_index_of(group)].on_unparking()
         raft.is_parked, raft.on_input = False, parked.on_input

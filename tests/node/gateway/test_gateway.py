@@ -65,6 +65,7 @@ def test_groups_quiesce_with_a_gateway_which_then_survives_their_leader(fleet: G
     client = fleet.add_gateway().connect()
     for world in (*fleet.worlds.values(), client.world):
         world.node.timing.quiescence.idle_threshold_ticks = world.node.timing.quiescence.first_idle_threshold_ticks = 4
+    fleet.quiesce_after(4)
     fleet.pass_time(1500)
     fleet.discard(fleet.add_gateway())
     fleet.settle()

@@ -124,6 +124,7 @@ def test_one_frame_each_way_renews_the_leases_of_all_shards_that_are_awake() -> 
     lead(fleet, 1, 1, 1, 1)
     know_each_other(fleet)
     fleet.cut(3)
+    fleet.settle()
     leader = fleet[1].node
     fleet[1].clock.ns += 20 * RAFT_TICK_MS * 1_000_000
     assert [shard_ctx.leadership.permit() for shard_ctx in leader.shards] == [None] * 4

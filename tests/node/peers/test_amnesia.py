@@ -370,7 +370,7 @@ def test_nodes_that_send_no_watermarks_are_trusted(monkeypatch: pytest.MonkeyPat
     take_frames = Outbox.take_frames
 
     def without_standings(self: Outbox, word: Callable[[], ClockReport]) -> list[tuple[NodeId, bytes]]:
-        for frame in self._frames.values():
+        for frame in self.unsent_frames.values():
             frame.watermarks.clear()
         self._piggybacked.clear()
         return take_frames(self, word)

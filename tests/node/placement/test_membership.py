@@ -14,7 +14,6 @@ from redraft.node.commands.all import TABLE
 from redraft.node.placement.membership import CHANGE_TIMEOUT_MS
 from redraft.node.placement.reconciler import Reconciler
 from redraft.node.transport.handshake import join_proof
-from redraft.raft.member import RaftNode
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
 from redraft.raft.messages import ConfState
 from support.fleet import Fleet, deaf
@@ -201,11 +200,11 @@ def test_a_node_is_dropped_only_after_the_shard_leader_confirms_that_it_left(
     fleet[1].node.config.raft.transfer_leader(NodeId(2))
     fleet.pass_time(100)
     assert fleet[2].node.config.is_ready_leader()
-    behind, of_all = fleet[2].node.shards[0].shard, RaftNode.conf.fget
+    behind = fleet[2].node.shards[0].shard
     old = ConfState(voters=(NodeId(1), NodeId(2)))
     behind.applied = structs.replace(behind.applied, conf=old)
     with monkeypatch.context() as patched:
-        patched.setattr(RaftNode, "conf", property(lambda raft: old if raft is behind.raft else of_all(raft)))
+        patched.setattr(behind.raft, "conf", old)
         patched.setattr(fleet[1].node.placement.reconciler, "_reconcile_group", lambda *_: None)
         fleet[1].connect().ask("REDRAFT REMOVE 3")
         fleet.pass_time(3000)

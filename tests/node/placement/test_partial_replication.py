@@ -162,7 +162,7 @@ def move(fleet: Fleet, shard: int, *nodes: int) -> Any:
 def test_a_replica_move_completes_if_the_shard_quiesces_between_steps(fleet: Fleet) -> None:
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
-        world.node.timing.quiescence.idle_threshold_ticks = 1
+    fleet.quiesce_after(1)
     run(fleet, 1000)
     assert fleet[3].node.shards[1].is_quiesced
     assert move(fleet, 2, 1, 2) == b"OK"
@@ -1373,6 +1373,7 @@ def test_a_sole_replica_cancels_the_waiters_in_its_log_at_startup() -> None:
         run(fleet, 500)
         assert shard.raft.leader is not None
         assert shard.applied.index == committed
+    shard.raft.on_input()
     shard.raft.leader.on_persisted()
     run(fleet, 1000)
     assert say(fleet, fleet[2].connect(), "RPUSH {a}queue e", "LPOP {a}queue") == [1, b"e"]

@@ -370,6 +370,7 @@ def test_leaders_are_balanced_across_nodes_and_stay_put(fleet: Fleet, monkeypatc
 def test_a_slot_map_query_waits_until_each_shard_has_a_leader() -> None:
     fleet = led_by_two(FourShardWorld)
     client = fleet[3].connect()
+    fleet[3].node.shards[3].shard.raft.on_input()
     fleet[3].node.shards[3].shard.raft.leader_id = NO_NODE  # until it is reachable again
     assert say(fleet, client, "CLUSTER SLOTS") == []
     fleet.pass_time(1000)
@@ -385,6 +386,7 @@ def test_the_slot_map_is_served_locally_once_all_leaders_are_known() -> None:
     assert [shard_ctx.redirect.leader() for shard_ctx in fleet[1].node.shards] == [1, NO_NODE, NO_NODE, NO_NODE]
     client = fleet[3].connect()
     for place in (0, 2):
+        fleet[3].node.shards[place].shard.raft.on_input()
         fleet[3].node.shards[place].shard.raft.leader_id = NO_NODE  # until it is reachable again
     assert say(fleet, client, "CLUSTER SLOTS") == []
     fleet.pass_time(1000)

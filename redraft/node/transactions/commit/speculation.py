@@ -124,6 +124,7 @@ class Speculation:
         replica, grant = self._env.node.shards[shard].shard, self._locks.grants.get(shard)
         if shard not in self._remote:
             if replica.is_held and (grant is None or replica.applied.index >= grant.index):
+                self._env.node.shards[shard].refresh()
                 return Trial(replica.speculator, self.time_ms, self.seed + shard, self.level)
             self._remote[shard] = RemoteShard(
                 self._env.node.table, self._env.history, self.time_ms, self.seed + shard, self.level

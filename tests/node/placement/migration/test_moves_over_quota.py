@@ -45,14 +45,14 @@ def keys_here(fleet: Fleet) -> int:
 def test_keys_stay_at_the_source_while_the_destination_is_out_of_memory(fleet: Fleet) -> None:
     client, leader = fleet[3].connect(), fleet[1].node
     assert say(fleet, client, *[f"SET {key} {'v' * 500}" for key in KEYS]) == [b"OK"] * len(KEYS)
-    leader.settings.maxmemory = 100_000  # the keys take 65,000 bytes, twice that during the migration
+    say(fleet, fleet[1].connect(), "CONFIG SET maxmemory 100000")  # the keys take 65,000 bytes in each shard
     reported = begin_move(fleet)
     assert reported["state"] == b"is stuck"
     assert b"'maxmemory'" in reported["problem"]
     assert reported["attempts"] == 1
     assert keys_here(fleet) == 0
     assert say(fleet, client, f"SET {KEYS[0]} new", "SET a v") == [b"OK", b"OK"]
-    leader.settings.maxmemory = 0
+    say(fleet, fleet[1].connect(), "CONFIG SET maxmemory 0")
     fleet.pass_time(120 * RAFT_TICK_MS)
     assert not leader.config.metadata.moves
     assert keys_here(fleet) >= len(KEYS)

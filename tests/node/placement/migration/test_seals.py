@@ -56,6 +56,7 @@ def applying_nothing(shard_ctx: ShardContext) -> Iterator[None]:
         mock.patch.object(log, "has_output", log.has_unstable),
     ):
         yield
+    shard_ctx.shard.raft.on_input()
 
 
 def answer_of_a_late_heir(*commands: tuple[bytes, ...]) -> Answer:
