@@ -325,10 +325,15 @@ class Node(TickLoop):
 
     def on_link_lost(self, peer: NodeId, *, is_inbound: bool = False) -> None:
         """Handle the loss of a link and of the messages in flight on it."""
-        (self.peers.inbound_lost.add if is_inbound else self.peers.close)(peer)
+        if is_inbound:
+            self.peers.inbound_lost.add(peer)
+            self.network.liveness.on_drained(peer)
+        else:
+            self.peers.close(peer)
         self.timing.quiescence.on_link_lost(peer)
         if is_inbound or not self.loading:
-            (self.network.liveness.on_drained if is_inbound else self.config.raft.on_lost)(peer)
+            if not is_inbound:
+                self.config.raft.on_lost(peer)
             self.transactions.on_link_lost(peer)
             for shard_ctx in self.shards:
                 shard_ctx.lose_link(peer, is_inbound=is_inbound)

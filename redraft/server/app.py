@@ -292,6 +292,7 @@ class App(BaseApp):
             reactor.on_snapshot_needed = lambda shard_ctx, peer: start_work(partial(snapshots.send, shard_ctx, peer))
             node.server.rdb_sender = CheckpointExporter(node, reactor, self._storages, start_work)
             if self._control is not None:
+                reactor.yield_on_input(self._control.channel.fileno())
                 start(partial(self._control.run, reactor.wake), stops_server=False)
             start(partial(maintain_links, node, reactor))
             start(partial(run_keepalive, node, reactor))

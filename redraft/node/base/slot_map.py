@@ -17,6 +17,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from collections.abc import Set as AbstractSet
+from functools import partial
+from operator import add
 
 from redraft.cluster.records import first_slots, slot_ranges
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT, GroupId
@@ -30,7 +32,7 @@ FROZEN = -2
 """The shard index of a frozen slot."""
 
 
-shard_index_of: Callable[[GroupId], int] = FIRST_SHARD_GROUP.__rsub__
+shard_index_of: Callable[[GroupId], int] = partial(add, -FIRST_SHARD_GROUP)
 """The index of a shard in the node's list of shards."""
 
 

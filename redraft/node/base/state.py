@@ -235,7 +235,7 @@ class ShardState:
         return self._state_ms
 
     def activate(self, *, reads_time: bool = True) -> None:
-        """Prepare the shard for use: wake it if quiesced, and restart its idle time."""
+        """Prepare the shard for use: wake it if quiesced, restart its idle time and, if it `reads_time`, refresh."""
         self.active_at = self._node.raft_ticks
         if self.is_quiesced:
             self.unquiesce()

@@ -340,7 +340,7 @@ class Dispatcher:
 
     def _route_scripts(self, session: Session, command: Command, commands: list[list[bytes]]) -> None:
         """Add a run of scripts to the open batch."""
-        if session.segments and not self._may_batch_script(session):
+        if session.segments and self._shard.scripts_wait_ahead():  # see `_may_batch_script`
             session.defer(commands)
             return
         if len(commands) > 1 and len(commands) > (limit := self._slices.max_calls(command)):

@@ -54,7 +54,7 @@ from redraft.node.dispatch.write_order import WriteOrder
 from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, needs_replicas
 from redraft.node.services import NodeServices
 from redraft.node.sessions.level_wait import LevelPendingError
-from redraft.node.sessions.session import Session
+from redraft.node.sessions.session import HOLDS_PENDING, Session
 from redraft.node.sessions.time_slices import CHECK_INTERVAL_NS, walk_ns
 from redraft.node.shard_services import ShardServices
 from redraft.slots import key_slot
@@ -121,7 +121,9 @@ class Resolver:
         node = self._node
         if session.close_after_reply or session.closed:
             return IGNORED
-        if session.segments and (session in self._undecided or self._memory_quota.may_be_full()):
+        if session.segments and (
+            session.segments[0].batch is HOLDS_PENDING or session in self._undecided or self._memory_quota.may_be_full()
+        ):
             return LATER
         try:
             # Renamed commands and feature levels are checked on the client's node, not again after forwarding.

@@ -162,7 +162,7 @@ class Forwarder:
         session = request.session
         request.deadline_ns = self._node.running.now_ns() + HOLD_MS * 1_000_000
         if request.may_wait and request.writes:
-            self.assign_token(request)
+            self._assign_token(request)
             request.began_ms, session.forwarding.wait_began_ms = session.forwarding.wait_began_ms, 0
         self.requests[session.id] = request
         blocked = Blocked(WaitKind.LEADER, on_cancel=lambda: self._forget(session))
@@ -174,9 +174,9 @@ class Forwarder:
         if not request.has_multi:
             self.hold(request)
         elif not self.send_now(request):
-            self.take_back(request)
+            self._take_back(request)
 
-    def take_back(self, request: ForwardedRequest) -> None:
+    def _take_back(self, request: ForwardedRequest) -> None:
         """End an unexecuted request that cannot be held as it is: a write batch, or one that `has_multi`."""
         self.end(request)
         if request.has_multi:
@@ -205,7 +205,7 @@ class Forwarder:
         self._send(request, raft.leader_id, raft.term, self._slot_map.epoch_of(self._shard.group))
         return True
 
-    def assign_token(self, request: ForwardedRequest) -> None:
+    def _assign_token(self, request: ForwardedRequest) -> None:
         """Assign the random token that identifies a blocking request in the log."""
         request.token = self._node.random.getrandbits(TOKEN_BITS) | 1
         self._blocking.track_forwarded(request.token)
@@ -224,7 +224,7 @@ class Forwarder:
         """Time out held requests and those awaiting a former leader."""
         now_ns = self._node.running.now_ns()
         if self._peers.busy:
-            self.find_endless()
+            self._find_endless()
             for request in list(self.held.values()):
                 if not request.is_internal and self.held.get(request.session.id) is request:
                     self.answer_if_blocked(request)
@@ -251,7 +251,7 @@ class Forwarder:
         if self.held:
             self._schedule()
 
-    def find_endless(self) -> None:
+    def _find_endless(self) -> None:
         """Mark the scripts that were sent to a busy node."""
         for request in [each for each in self.requests.values() if each.to in self._peers.busy]:
             request.may_be_endless = not request.is_internal and any(
@@ -479,7 +479,7 @@ class Forwarder:
     def end(self, request: ForwardedRequest) -> Any:
         """Stop tracking a request. Returns a blocking command's reply if the log has produced one, else NO_REPLY."""
         if request.is_in_doubt:
-            self.end_doubt(request)
+            self._end_doubt(request)
         self.requests.pop(request.session.id, None)
         self.held.pop(request.session.id, None)
         return self._blocking.untrack_forwarded(request.token) if request.token else NO_REPLY
@@ -496,7 +496,7 @@ class Forwarder:
         if leader != NO_NODE:
             self._peers.send_request(leader, Request(session.id, 0, 0, 2, b"", group=self._shard.group))
 
-    def forget_proxies(self, peer: NodeId) -> None:
+    def _forget_proxies(self, peer: NodeId) -> None:
         """Give up the proxy sessions at a lost leader."""
         for session in [session for session, leader in self._proxy_nodes.items() if leader == peer]:
             if session.watch.is_remote:
@@ -530,12 +530,12 @@ class Forwarder:
         request_id = RequestId(self._sender, request.session.id, request.number)
         return Inquiry(self._shard.group, request_id, request.term, request.sent_after or 0, request.token)
 
-    def end_doubt(self, request: ForwardedRequest) -> None:
+    def _end_doubt(self, request: ForwardedRequest) -> None:
         """Stop asking for a request's outcome."""
         request.is_in_doubt = False
         self._inquiries.cancel(self.inquiry(request))
 
-    def reroute_if_moved(self, returned: Iterable[ForwardedRequest]) -> None:
+    def _reroute_if_moved(self, returned: Iterable[ForwardedRequest]) -> None:
         """Reroute held requests if the slot map changed while any of `returned` was in flight."""
         if not all(map(self._has_current_route, returned)):
             self.reroute()
@@ -553,7 +553,7 @@ class Forwarder:
             self._write_batcher.answer(request, data)
             self.end(request)
             if self.held:
-                self.reroute_if_moved([request])
+                self._reroute_if_moved([request])
             return
         self.end(request)
         if request.split is not None:
@@ -627,7 +627,7 @@ class Forwarder:
             self._abandon(sender, [request])
             return
         if request.is_in_doubt:
-            self.end_doubt(request)
+            self._end_doubt(request)
         if answer.refused or (answer.data == _DEPOSED and self._may_wait_again(request)):
             request.refused_by = (sender, request.term, request.epoch)
             request.began_ms = answer.began_ms or request.began_ms
@@ -715,7 +715,7 @@ class Forwarder:
             self.abort(request)
             return
         if request.batch or request.has_multi:  # the limit applies once its calls are sent separately
-            self.take_back(request)
+            self._take_back(request)
         elif not self._may_retry(request):
             self.fail(request, NO_LEADER)
         elif request.unblock_reply is not NO_REPLY:
@@ -724,14 +724,14 @@ class Forwarder:
         else:
             if request.token:  # the log may still report the old token's wait as ended
                 self._blocking.untrack_forwarded(request.token)
-                self.assign_token(request)
+                self._assign_token(request)
             if request.may_wait:
                 now_ns = self._node.clock.monotonic_ns()
                 passed_ms = (now_ns - request.asked_ns) // 1_000_000
                 request.commands, request.packed = [with_remaining_timeout(request.commands[0], passed_ms)], None
                 request.asked_ns, request.deadline_ns = now_ns, self._node.running.now_ns() + HOLD_MS * 1_000_000
             self.hold(request)
-        self.reroute_if_moved([request])
+        self._reroute_if_moved([request])
 
     def _may_retry(self, request: ForwardedRequest) -> bool:
         """Whether a request that had no effect is within its limit. A blocking command may outlast many leaders."""
@@ -768,7 +768,7 @@ class Forwarder:
 
     def _abandon(self, peer: NodeId, lost: list[ForwardedRequest]) -> None:
         if peer in self._peers.busy:
-            self.find_endless()
+            self._find_endless()
         for request in lost:
             if request.is_in_doubt:
                 continue
@@ -791,8 +791,8 @@ class Forwarder:
             else:
                 self._extend_deadline(request)
                 self.hold(request)
-        self.forget_proxies(peer)
-        self.reroute_if_moved(lost)
+        self._forget_proxies(peer)
+        self._reroute_if_moved(lost)
         self.step()
 
     def _on_outcome(self, request: ForwardedRequest, record: Record, index: Index) -> None:

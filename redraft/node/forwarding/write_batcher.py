@@ -20,6 +20,7 @@ one batch in flight.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable
 
 from redraft.commands.command import Command
@@ -61,7 +62,6 @@ class WriteBatcher:
 
     def __init__(self, node: NodeCore[ShardState], state: ShardDispatch) -> None:
         self._node = node
-        self._shard = state.shard
         self._registry = node.registry
         self._needs_leader = state.needs_leader
         self.queued: list[_WriteBatch] = []
@@ -153,6 +153,7 @@ class WriteBatcher:
     def _split(self, batch: _WriteBatch, refused_by: tuple[NodeId, Term, int]) -> None:
         if batch.has_multi:
             batch.return_calls(self._registry)
+            return
         for session, start, end in batch.clients:
             if not session.closed:
                 self._needs_leader.emit(
@@ -168,11 +169,12 @@ class WriteBatcher:
         returned = returned_positions(replies) if may_fail else []
         batch.note_written(request.session)
         batch.answer(self._registry, replies, {*returned}, may_fail=may_fail)
+        for session, start, end in [*batch.clients]:
+            if (rest := returned[bisect_left(returned, start)]) > start:  # it may have to disconnect, or refuse those
+                batch.clients.remove((session, start, end))
+                session.put_back(batch.commands[rest:end])
+                self._registry.finish_pipeline(session, replies[start:rest])
         if batch.clients:
-            if batch.clients[0][1] < returned[0]:  # it may have to disconnect, or to refuse the rest
-                session, start, end = batch.clients.pop(0)
-                session.put_back(batch.commands[returned[0] : end])
-                self._registry.finish_pipeline(session, replies[start : returned[0]])
             self._split(batch, NO_TARGET)
 
     def check(self) -> None:

@@ -192,7 +192,7 @@ class PeerWatermarks:
 
     def known(self, node: NodeId, group: GroupId) -> RecordedWatermark:
         """A peer's recorded watermark in a group."""
-        raft = self._node.rafts.get(GroupId(group))
+        raft = self._node.rafts.get(group)
         assert raft is not None
         return self._known(node, group, raft)
 

@@ -160,7 +160,8 @@ class Leadership:
 
     def permit(self) -> ReadPermit | None:
         """Issue a read permit for the commands received so far; None unless this node holds the lease."""
-        if self.sole_voter_permit or not self._state.holds_lease:
+        is_parked = self._shard.raft.is_parked  # no message tells such a leader that its lease was renewed
+        if self.sole_voter_permit or not (self._state.holds_lease or (self._state.is_ready_leader and is_parked)):
             return self.sole_voter_permit
         sequence_number = next(self._registry.sequence)
         now_ns = self._node.clock.monotonic_ns()

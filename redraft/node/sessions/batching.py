@@ -71,7 +71,7 @@ def encode_returned(count: int) -> bytes:
 
 def returned_positions(replies: list[bytes]) -> list[int]:
     """The positions of those replies."""
-    return [at for at, each in enumerate(replies) if each == _RETURNED] if replies[-1:] == [_RETURNED] else []
+    return [at for at, each in enumerate(replies) if each == _RETURNED] if _RETURNED in replies else []
 
 
 def replies_by_client(replies: list[bytes], runs: Sequence[Sized]) -> list[bytes]:

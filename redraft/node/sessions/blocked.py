@@ -26,6 +26,7 @@ class _Trait(enum.Flag):
     """It does not end early when the client stops sending, although it has a timeout."""
 
 
+@enum.unique
 class WaitKind(enum.Enum):
     """What a session waits for."""
 

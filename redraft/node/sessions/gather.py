@@ -46,6 +46,7 @@ class PendingReply:
         self._registry = registry
         self._session = session
         self.placeholder = Encoded(b"+2%b\r\n" % token, b"+3%b\r\n" % token)
+        session.hold_messages()
         self._hold = session.hold_replies(HOLDS_PENDING)
 
     def resolve(self, reply: Any) -> None:
@@ -204,7 +205,7 @@ class Gatherer:
         queries.ask(operation.kind, request, peers, on_answers, timeout_ms=policy.timeout_ms)
         if gathering.is_complete():
             return gathering.reply()
-        if may_block and policy is DISK_WORK:  # a placeholder would hold back the earlier replies for too long
+        if may_block and policy is DISK_WORK:  # a placeholder would hold back pending replies for too long
             gathering.on_complete = lambda: registry.unblock(session, gathering.reply())
             registry.block(session, Blocked(WaitKind.WORK))
             return NO_REPLY

@@ -111,9 +111,8 @@ class LevelWait:
         self._sessions.wake_all()
 
     def _time_out(self) -> None:
-        if self._sessions:
-            self._timed_out_at = self._progress()
-            self.resume()
+        self._timed_out_at = self._progress()
+        self.resume()
 
     def _progress(self) -> tuple[int, int]:
         return self._config.metadata.version, self._config.raft.leader_id

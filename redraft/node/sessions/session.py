@@ -457,7 +457,9 @@ class Session:
 
     def replace_segments(self, replacements: Mapping[Segment, Iterable[Segment]]) -> None:
         """Replace the segments of withdrawn calls, each by any number of others."""
-        self.segments = deque([new for each in self.segments for new in replacements.get(each, (each,))])
+        segments = [new for each in self.segments for new in replacements.get(each, (each,))]
+        self.segments.clear()  # a recording shares the deque
+        self.segments += segments
 
     def reply(self, reply: Any) -> None:
         """Reply to the current command, subject to CLIENT REPLY. NO_REPLY is ignored."""

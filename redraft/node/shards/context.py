@@ -195,7 +195,10 @@ class ShardContext(ShardDispatch):
 
     def lose_link(self, peer: NodeId, *, is_inbound: bool) -> None:
         """Handle the loss of a peer link and of this shard's messages in flight on it."""
-        (self.request_handler.on_link_lost if is_inbound else self.shard.raft.on_lost)(peer)
+        if is_inbound:
+            self.request_handler.on_link_lost(peer)
+        else:
+            self.shard.raft.on_lost(peer)
         self.forwarder.on_lost(peer)
         self.reads.on_lost(peer)
 

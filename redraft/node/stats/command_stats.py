@@ -18,13 +18,13 @@ FIRST_BITS = 10
 """Redis counts all calls of less than 2**10 ns as calls of one microsecond."""
 
 
-def public(commands: Iterable[Command]) -> Iterator[Command]:
+def public(commands: Iterable[Command]) -> list[Command]:
     """All commands and sub-commands that are visible to clients."""
     found = []
     for declared in commands:
         if not declared.internal:
             found += [declared, *declared.public_subcommands()] if declared.subcommands else [declared]
-    return iter(found)
+    return found
 
 
 def called(commands: Iterable[Command]) -> Iterator[Command]:

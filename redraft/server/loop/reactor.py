@@ -59,7 +59,7 @@ SCHEDULE_NS = 20_000_000
 BUSY_SCHEDULE_NS = 5_000_000
 """Replaces `SCHEDULE_NS` while another task is busy, such as a snapshot that sends one chunk per yield."""
 IDLE_SCHEDULE_NS = 50_000_000
-"""While the other tasks are idle, only ticks count toward `SCHEDULE_NS`. This limit includes the waits between them."""
+"""While other tasks are idle, only ticks count toward `SCHEDULE_NS`. This limits a slice, and each wait in it."""
 LINK_READS = 16
 """Maximum reads of `RECEIVE_LARGE_BYTES` per peer link before a Raft clock tick."""
 MAX_BACKLOG = 1000

@@ -35,7 +35,7 @@ class ControlClient:
     """Sends this node's CONFIG commands to the parent, and applies the changes that the parent distributes."""
 
     def __init__(self, channel: socket.socket, settings: Settings, on_pause: Callable[[PauseChange], None]) -> None:
-        self._channel = channel
+        self.channel = channel
         self._settings = settings
         self._on_pause = on_pause
         self._reader = MessageReader()
@@ -92,10 +92,10 @@ class ControlClient:
 
     async def run(self, wake: Callable[[], None]) -> None:
         """Serve the channel until the parent exits. `wake` schedules a tick of the node."""
-        with self._channel:
+        with self.channel:
             try:
                 while self._is_connected:
-                    await trio.lowlevel.wait_readable(self._channel)
+                    await trio.lowlevel.wait_readable(self.channel)
                     with suppress(BlockingIOError):  # `execute` has read it.
                         self._receive(socket.MSG_DONTWAIT)
                     wake()
@@ -104,11 +104,11 @@ class ControlClient:
 
     def _send(self, message: Message) -> None:
         with suppress(ConnectionError):  # The next read reports it.
-            self._channel.sendall(encode(message))
+            self.channel.sendall(encode(message))
 
     def _receive(self, flags: int = 0) -> None:
         try:
-            data = self._channel.recv(RECEIVE_BYTES, flags)
+            data = self.channel.recv(RECEIVE_BYTES, flags)
         except ConnectionError:
             data = b""
         if not data:

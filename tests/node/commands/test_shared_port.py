@@ -326,3 +326,23 @@ def test_hot_keys_and_client_filters_cover_all_processes(server: Server) -> None
         server.say(server.connect(node), "CLIENT SETNAME reader", "GET a")
     stopped, (report,), killed = server.say(admin, "HOTKEYS STOP", "HOTKEYS GET", "CLIENT KILL NAME reader")
     assert (stopped, report[-1], killed) == (b"OK", [b"a", 50], 2)
+
+
+def test_a_transaction_s_own_message_follows_its_gathered_reply(server: Server) -> None:
+    client = server.connect(1)
+    server.say(client, "HELLO 3", "SUBSCRIBE c")
+    replies = server.say(client, "MULTI", "SLOWLOG RESET", "PUBLISH c m", "EXEC")
+    assert [each[0] for each in replies[3:]] == [b"OK", b"message"]
+
+
+def test_a_stale_read_behind_a_gathered_reply_needs_no_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    fleet = Fleet(5, read_consistency="stale")
+    fleet.elect()
+    fleet[1].connect().ask("SET k v")
+    fleet.pass_time(500)
+    fleet.cut(2, 3)
+    monkeypatch.setattr(fleet[2].node.clients.siblings, "of", lambda _: [3])
+    client = fleet[2].connect()
+    client.ask("MULTI", "SLOWLOG RESET", "EXEC", "GET k")
+    fleet.settle()
+    assert client.replies()[2:] == [[b"OK"], b"v"]

@@ -577,11 +577,12 @@ async def test_a_node_polls_its_own_epoll_only_while_replicating_with_no_job_sta
     if has_job:
         node.jobs.add(lambda: None, lambda: None)
     exchange.write(gap_ns)
-    await exchange.run_until_idle()
+    with trio.fail_after(REPLY_SECONDS):  # with a timeout pending, the loop does not await sparse requests itself
+        await exchange.run_until_idle()
     assert exchange.polls == polls
 
 
-@pytest.mark.parametrize(("timeout", "per_yield"), [(math.inf, IDLE_SCHEDULE_NS // 10_000_000), (REPLY_SECONDS, 0)])
+@pytest.mark.parametrize(("timeout", "per_yield"), [(math.inf, 1 + IDLE_SCHEDULE_NS // 10_000_000), (REPLY_SECONDS, 0)])
 async def test_the_loop_awaits_sparse_requests_itself_unless_another_task_has_a_timeout(
     house: House, monkeypatch: pytest.MonkeyPatch, timeout: float, per_yield: int
 ) -> None:
@@ -597,7 +598,10 @@ async def test_the_loop_awaits_sparse_requests_itself_unless_another_task_has_a_
     async def wait() -> None:
         awaited.append(0)
         reactor.stopping = len(awaited) == 10
-        await trio.lowlevel.checkpoint()
+        await checkpoint()
+
+    checkpoint = trio.lowlevel.checkpoint
+    monkeypatch.setattr(trio.lowlevel, "checkpoint", wait)
 
     monkeypatch.setattr("redraft.server.loop.reactor.time", SimpleNamespace(monotonic_ns=lambda: now_ns[0]))
     monkeypatch.setattr(reactor, "_epoll", SimpleNamespace(poll=poll, close=epoll.close))

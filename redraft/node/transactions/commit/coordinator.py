@@ -239,6 +239,7 @@ class Coordinator:
         """Fail all operations, because the node is shutting down."""
         queue, self.queue = [*self.queue, *self.prefetching], []
         self.prefetching.clear()
+        self.polling.clear()
         self.reconsider()
         for number in list(self.attempts):
             attempt = self.attempts.pop(number)

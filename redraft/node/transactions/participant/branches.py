@@ -175,7 +175,7 @@ class Branches:
         branch.lock.time_ms = min(branch.lock.time_ms, time_ms)
         branch.mark = branch.mark or self._new_mark(branch)
         awaited = self._locks.waiter_keys.awaited()
-        if not (awaited and granted.keys.is_whole):
+        if awaited and not granted.keys.is_whole:
             awaited = awaited & granted.keys.writes
         grant = Granted(
             shard.group,
