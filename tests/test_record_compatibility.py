@@ -79,7 +79,7 @@ MODULES = (
     shard, image_records, snapshots, snapshot_files, watermarks, peer_messages, bulk,
     payload_elision,
 )  # fmt: skip
-NOT_SENT = {messages.Message, metadata_group.ProposalResult, shard.Outcome}
+NOT_SENT = {messages.Message, metadata_group.ProposalResult, shard.Outcome, waiters.Waiters}
 """Excluded types: one is only a base class, and the others never leave their process."""
 
 ONE, TWO, TERM, AT = NodeId(1), NodeId(2), Term(3), Index(4)
@@ -95,6 +95,7 @@ RECORDS: list[msgspec.Struct] = [
     AppendReply(ONE, TWO, TERM, AT, 1), Heartbeat(ONE, TWO, TERM, AT, 1), HeartbeatReply(ONE, TWO, TERM, 1),
     InstallSnapshot(ONE, TWO, TERM, SnapshotMeta(AT, TERM), 1), TimeoutNow(ONE, TWO, TERM), ENTRY, HardState(),
     ConfState((ONE, TWO)), SnapshotMeta(AT, TERM), CHANGE, ConfChange((CHANGE,)),
+    peer_messages.Query("kind", 1, b""), peer_messages.QueryReply(1, b""),
     Introduction("life"), EvictionStatus(), EvictionReply(FIRST_SHARD_GROUP, 1, 2, 3),
     EvictionRequest(FIRST_SHARD_GROUP, 1, 2, 3, False, [(0, b"key")], 4),
     Frame(), Request(1, 2, 0, 3, b"*1\r\n$4\r\nPING\r\n"), Answer(1, 2, b"+OK\r\n"), Interrupt(1, 2, True),

@@ -37,7 +37,7 @@ def data_of(commands: list[LoggedCommand], time_ms: int = 1, seed: int = 2) -> b
 @settings(max_examples=tries(60), deadline=None, print_blob=True)
 def test_an_entry_holds_its_header_and_its_commands(commands: list[LoggedCommand], time_ms: int, seed: int) -> None:
     data = data_of(commands, time_ms, seed)
-    assert entry.header(data)[:2] == (time_ms, seed)
+    assert (entry.header(data).time_ms, entry.header(data).seed) == (time_ms, seed)
     assert list(entry.commands(data)) == commands
 
 

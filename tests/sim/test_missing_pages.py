@@ -47,8 +47,9 @@ def test_a_leader_whose_image_lacks_a_page_is_repaired(is_cold: bool) -> None:
     cluster.run_until(lambda: integrity.found > 0, 10 * SECOND, "the leader does not notice the missing page")
     assert not lagging.receivers
 
-    cluster.run_until(lambda: storage.missing_page is None, 30 * SECOND, "the image is not replaced")
+    cluster.run_until(lambda: integrity.repaired > 0, 30 * SECOND, "the image is not replaced")
     cluster.settle()
+    assert storage.missing_page is None
     assert (integrity.found, integrity.repaired, bool(halts)) == (1, 1, is_cold)
     for machine in cluster.machines.values():
         machine.storages[GROUP].verify_checkpoint()

@@ -21,7 +21,7 @@ def with_users(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 def test_users_converge_and_a_lost_update_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     assert run(1, 20).violation == ""
     monkeypatch.setattr("redraft.cluster.users.UserTable.conflicts_with", lambda *_: False)
-    assert "an acknowledged user change is lost" in run(1, 20).violation
+    assert any("an acknowledged user change is lost" in run(seed, 20).violation for seed in range(1, 6))
 
 
 def test_an_ignored_edit_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -61,12 +61,9 @@ class FollowerDispatch:
         self._admission = node.policy.admission
         self._write_batcher = write_batcher
         self._forwarder = forwarder
-        self._peers = node.peers
         self._reads = reads
         self._resolver = state.resolver
         self._dispatcher = state.dispatcher
-        self._script_cache = node.scripting.cache
-        self._slices = node.clients.slices
         self._watches = state.watches
         self._exec = node.table.lookup_logged(EXEC)
 
@@ -104,7 +101,7 @@ class FollowerDispatch:
         if (run is None or not writes) and (session.segments or session.accepts_stale(self._node.settings)):
             return False
         if not writes and self._shard.is_held:
-            if not self._peers.linked(self._shard.raft.leader_id):
+            if not self._node.peers.linked(self._shard.raft.leader_id):
                 return False
             self._reads.enqueue(session, commands, run)
         elif not (writes and packed and self._write_batcher.enqueue(session, run, called, commands, packed)):
@@ -128,7 +125,7 @@ class FollowerDispatch:
         return True
 
     def _route_each(self, session: Session, commands: list[list[bytes]]) -> None:
-        slices = self._slices
+        slices = self._node.clients.slices
         where, gathered = Destination.HERE, ForwardedRequest(session, [])
         has_script_read = False
         for position, argv in (rest := enumerate(commands)):
@@ -188,7 +185,7 @@ class FollowerDispatch:
 
     def _join(self, gathered: ForwardedRequest, command: Command, argv: list[bytes]) -> None:
         if command.is_scripting:
-            argv = self._script_cache.for_forwarding(self._shard, command, argv)
+            argv = self._node.scripting.cache.for_forwarding(self._shard, command, argv)
         gathered.commands.append(argv)
         gathered.writes = gathered.writes or command.kind is Kind.DATA_WRITE
         if UNWATCHES in command.traits:

@@ -119,12 +119,10 @@ class Forwarder:
         self._memory_quota = state.memory_quota
         self._dispatcher = state.dispatcher
         self._slot_map = node.slot_map
-        self._slices = node.clients.slices
         self._watches = state.watches
         self._exec = state.exec
         self._recorder = node.stats.recorder
         self._handover = state.handover
-        self._retries = node.retries
         self.replies_recovered: Event[[Session]] = Event()
         """A session is about to get recorded replies, without the messages that accompanied the lost answer."""
         self.requests: dict[int, ForwardedRequest] = {}
@@ -472,7 +470,7 @@ class Forwarder:
             return
         commands = request.commands if request.split is None else requeued(session, request.split.queued)
         later = self._registry.detach_backlog(session)
-        self._slices.begin()
+        self._node.clients.slices.begin()
         self._dispatcher.route(session, commands, None, permit)
         self._registry.resume_with(session, later)
 
@@ -738,7 +736,7 @@ class Forwarder:
         if request.may_wait or request.is_internal:
             return True
         queued = [] if request.split is None else request.split.queued
-        return self._retries.allows(request.session, queued[0][1] if queued else request.commands[0])
+        return self._node.retries.allows(request.session, queued[0][1] if queued else request.commands[0])
 
     def _extend_deadline(self, request: ForwardedRequest) -> None:
         """Exclude a request's time in flight: it had a leader meanwhile, perhaps a stalled one."""

@@ -98,7 +98,6 @@ class RequestHandler:
         self._slot_map = node.slot_map
         self._slices = node.clients.slices
         self._watches = state.watches
-        self._script_reads = node.scripting.reads
         self._unsent: dict[NodeId, list[Answer]] = {}
         """Refusals waiting for an outbound link. Without them the sender would wait forever."""
         self._fenced: dict[int, int] = {}
@@ -138,7 +137,7 @@ class RequestHandler:
         if request.permissions or proxy.permissions is not None or request.user != proxy.user:
             adopt_rights(self._admission.access, proxy, request)
         if request.reports_reads != proxy.reports_reads:
-            self._script_reads.set_wanted(proxy, request.reports_reads)
+            self._node.scripting.reads.set_wanted(proxy, request.reports_reads)
         proxy.forwarding.redirect = "moved" if request.is_cluster_aware else "proxy"
         if proxy.protocol != request.protocol:
             proxy.set_protocol(request.protocol)

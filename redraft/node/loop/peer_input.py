@@ -45,23 +45,15 @@ class PeerInput:
     ) -> None:
         self.commit_demand = CommitDemand(node, transactions)
         self._relay = relay
-        self._queries = node.network.queries
-        self._eviction = node.memory.eviction
         self._transactions = transactions
         self._node = node
         self._payload_elision = payload_elision
-        self._proposals = node.network.proposals
-        self._channels = node.clients.channels
-        self._fencing = node.network.fencing
         self._bootstrap = node.network.bootstrap
-        self._inbound = node.network.inbound
-        self._liveness = node.network.liveness
         self._state_loss = node.network.state_loss
         self._recorder = node.stats.recorder
         self._peers = node.peers
         self._quiescence = timing.quiescence
         self._heartbeats = timing.heartbeats
-        self._wall_clocks = node.network.clock_offsets
         self._early_watermarks: dict[NodeId, Watermark] = {}
         """Durability watermarks received before this node finished bootstrapping."""
         self._announced_leaders: dict[int, tuple[NodeId, Term]] = {}
@@ -87,13 +79,13 @@ class PeerInput:
         reports = None
         if frame.clocks is not None:
             reports = ReportsByShard(frame.clocks)
-            self._wall_clocks.on_report(sender, frame.clocks)
-            link = self._inbound.link_of(sender)
+            self._node.network.clock_offsets.on_report(sender, frame.clocks)
+            link = self._node.network.inbound.link_of(sender)
             is_late = link is not None and bool(link.run_id) and not link.is_fresh(node.clock.monotonic_ns())
             for shard_ctx in node.ticking:
                 shard_ctx.clocks.on_report(reports[shard_ctx.shard.group], is_late=is_late)
         if not frame.busy:  # BUSY replies must not prevent replacing a blocked leader
-            self._liveness.on_frame(sender)
+            self._node.network.liveness.on_frame(sender)
         self._quiescence.on_frame(sender)
         if frame.watermarks and self._bootstrap.in_progress:
             self._bootstrap.on_removed(frame.watermarks[-1].gone)
@@ -122,9 +114,9 @@ class PeerInput:
         for group_led, term in frame.leads:
             self._on_leader_announced(sender, group_led, term)
         if frame.ping or frame.pong or frame.run_ids is not None:
-            self._fencing.on_frame(sender, frame)
+            self._node.network.fencing.on_frame(sender, frame)
         for proposal in frame.proposals:
-            self._proposals.on_proposal(sender, proposal)
+            self._node.network.proposals.on_proposal(sender, proposal)
         if frame.raft or frame.leads:
             for group in [*node.scheduler.groups]:
                 if group != METADATA_GROUP:
@@ -135,11 +127,11 @@ class PeerInput:
         for slow in frame.slow:
             self._recorder.remote_slowlog.on_report(sender, slow)
         for query in frame.queries:
-            self._queries.receive(sender, query)
+            self._node.network.queries.receive(sender, query)
         if any(_FOR_SHARDS(frame)):
             self._dispatch_to_shards(sender, frame)
         if frame.evictions:
-            self._eviction.receive(sender, frame.evictions)
+            self._node.memory.eviction.receive(sender, frame.evictions)
         if frame.transactions:
             self._transactions.receive(sender, frame.transactions)
         if frame.slow:
@@ -152,7 +144,7 @@ class PeerInput:
             if published.origin:
                 self._relay.receive(published)
             else:
-                self._channels.order.on_published(sender, published)
+                self._node.clients.channels.order.on_published(sender, published)
 
     def _on_leader_announced(self, leader: NodeId, group: int, term: Term) -> None:
         """Handle a leader announcement for a shard of which this node is not a member. A repeated one (older versions

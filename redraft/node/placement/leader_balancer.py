@@ -40,7 +40,6 @@ class LeaderBalancer:
 
     def __init__(self, node: NodeCore[ShardContext]) -> None:
         self._node = node
-        self._wall_clocks = node.network.clock_offsets
         node.scheduler.every(CHECK_INTERVAL_TICKS, self.tick)
         self._unsettled: dict[ShardContext, None] = {}
         """The shards that have a new leader or new metadata, or that this node leads in place of another."""
@@ -91,7 +90,7 @@ class LeaderBalancer:
         if (
             preferred == raft.id
             or preferred in self._node.disk.full_nodes
-            or self._wall_clocks.is_peer_skewed(preferred)
+            or self._node.network.clock_offsets.is_peer_skewed(preferred)
         ):
             return
         if not any(

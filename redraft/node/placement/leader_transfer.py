@@ -40,10 +40,8 @@ class LeaderTransfers:
 
     def __init__(self, node: NodeCore[ShardContext]) -> None:
         self._node = node
-        self._peers = node.peers
         self._queries = node.network.queries
         self._timers = node.registry.timers
-        self._clock_offsets = node.network.clock_offsets
         self._cancelled: set[tuple[int, NodeId]] = set()
         """The shards and targets of cancelled transfers whose `HAND_OVER` may still arrive."""
         node.network.queries.serve_later(TAKE_OVER, self._take_over)
@@ -106,7 +104,7 @@ class LeaderTransfers:
             respond(f"ERR node {node.id} is not a voter of shard {group}; see redraft shards")
         elif node.shutdown_requested is not None:
             respond(f"ERR node {node.id} is shutting down")
-        elif self._clock_offsets.is_skewed:
+        elif self._node.network.clock_offsets.is_skewed:
             respond(f"ERR node {node.id} cannot lead while its clock is out of sync")
         elif leader == NO_NODE:
             respond(f"CLUSTERDOWN shard {group} has no leader that node {node.id} can reach")
@@ -127,7 +125,7 @@ class LeaderTransfers:
         """Links are ordered, so this arrives before any news that this node leads."""
         raft = shard_ctx.shard.raft
         others = [each for each in self._node.config.metadata.nodes if not raft.conf.is_voter(each)]
-        self._queries.tell(PLANNED_ELECTION, (shard_ctx.shard.group, raft.term), others + self._peers.gateways())
+        self._queries.tell(PLANNED_ELECTION, (shard_ctx.shard.group, raft.term), others + self._node.peers.gateways())
 
     # At the other nodes.
 

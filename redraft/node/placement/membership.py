@@ -60,7 +60,6 @@ class Membership:
 
     def __init__(self, node: NodeCore[ShardContext], reconciler: Reconciler) -> None:
         self._node = node
-        self._proposals = node.network.proposals
         self._registry = node.registry
         self._members = node.network.members
         self._reconciler = reconciler
@@ -236,7 +235,7 @@ class Membership:
                 self._forget(session)
                 self._registry.unblock(session, error)
 
-        self._proposals.propose(change, on_decided)
+        self._node.network.proposals.propose(change, on_decided)
         return answer
 
     def _block_until(

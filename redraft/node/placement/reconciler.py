@@ -64,7 +64,6 @@ class Reconciler:
         self._node = node
         self._proposals = node.network.proposals
         self._fencing = node.network.fencing
-        self._inbound = node.network.inbound
         self._members = node.network.members
         self._peers = node.peers
         self._next_pass_at = 0
@@ -193,7 +192,7 @@ class Reconciler:
     def _close_stale_links(self) -> None:
         """Cut the links from removed nodes, once they have had time to learn of their removal and answer their clients.
         Also cut those from non-members that were admitted while their membership was unknown."""
-        members, inbound, now = self._members, self._inbound, self._fencing.now
+        members, inbound, now = self._members, self._node.network.inbound, self._fencing.now
         last_ticks = REMOVAL_GRACE_MS // self._node.settings.heartbeat_interval
         most = {peer: last_ticks for peer in inbound.linked_from() if members.is_removed(peer)}
         most |= {peer: 1 for peer in inbound.linked_from() if members.is_unknown_peer(peer)}

@@ -46,7 +46,6 @@ class Freshness:
 
     def __init__(self, node: NodeCore[ShardState], feed: ShardFeed) -> None:
         self._node = node
-        self._queries = node.network.queries
         self._feed = feed
         self._complete_ns: dict[int, int] = {}
         self._polls: list[_Poll] = []
@@ -71,7 +70,7 @@ class Freshness:
         for member in sorted(
             {node.id, *node.config.metadata.nodes}
         ):  # separately, so that a silent one delays no other
-            self._queries.ask(PROGRESS, None, [member], on_done, timeout_ms=MAX_LAG_NS // 1_000_000)
+            self._node.network.queries.ask(PROGRESS, None, [member], on_done, timeout_ms=MAX_LAG_NS // 1_000_000)
 
     def is_lagging(self, shard_index: int) -> bool:
         """Whether changes of a shard may have gone unreported for longer than `MAX_LAG_NS`."""

@@ -46,7 +46,6 @@ class PeerPasswords:
     def __init__(
         self, node: NodeCore[ShardState], store: AccessStore, definitions: UserDefinitions, replica: UserReplica
     ) -> None:
-        self._outbox = node.peers
         self._node = node
         self._store = store
         self._definitions = definitions
@@ -114,7 +113,7 @@ class PeerPasswords:
         if self._store.state.inherited is not None or (self._node.is_gateway and not self._node.settings.requirepass):
             self._follow_peers()
         if self._node.settings.peer_key or self._told or self._heard:  # otherwise all nodes are open
-            for peer in self._others() + self._outbox.gateways():
+            for peer in self._others() + self._node.peers.gateways():
                 if self._told.get(peer) != self._own and self._queries.is_available():
                     self._told[peer] = self._own
                     self._queries.tell(DEFAULT_LOGIN, self._own, [peer])

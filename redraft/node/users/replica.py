@@ -37,7 +37,6 @@ class UserReplica:
     """The only writer of `node.users`."""
 
     def __init__(self, node: NodeCore[ShardState], definitions: UserDefinitions) -> None:
-        self._peers = node.peers
         self._node = node
         self._config = node.config
         self._definitions = definitions
@@ -87,7 +86,7 @@ class UserReplica:
         """Call `on_done` once the applied records of these users are in effect on all reachable nodes."""
         records = self._config.users.records
         changed = {name: records[name] for name in names if name in records}
-        nodes = [*self._config.metadata.nodes, *self._peers.gateways()]
+        nodes = [*self._config.metadata.nodes, *self._node.peers.gateways()]
         self._queries.ask(CHANGED_USERS, changed, nodes, lambda _: on_done())
 
     def on_applied(self) -> None:

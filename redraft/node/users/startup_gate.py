@@ -54,7 +54,6 @@ class StartupGate:
     def __init__(self, node: NodeServices[ShardState], receive: Callable[[Session, bytes], None]) -> None:
         """`receive` processes a client's bytes."""
         self._node = node
-        self._registry = node.registry
         self._access = node.policy.access
         self._members = node.network.members
         self._receive = receive
@@ -127,7 +126,7 @@ class StartupGate:
             for session in [session for session, held in self._held.items() if held.data]:
                 self._reject(session)
         if self._is_catching_up:
-            self._registry.timers.at(node.clock.monotonic_ns() + POLL_NS, self._poll)
+            self._node.registry.timers.at(node.clock.monotonic_ns() + POLL_NS, self._poll)
 
     def _take(self, session: Session) -> bytes:
         session.link = None

@@ -32,7 +32,7 @@ class Pipeline:
         node = self.world.node
         self.writer.backpressure.release_stalled()
         self.writer.send_all()
-        while node.wants_tick():
+        while node.scheduler.begin:
             node.begin_tick()
             self.writer.send_all()
         node.clients.slices.check()

@@ -57,7 +57,6 @@ class MigrationManager:
         self._payload_elision = payload_elision
         self._proposals = proposals
         self._registry = node.registry
-        self._peers = node.peers
         self._slot_map = node.slot_map
         self._operations: dict[int, Operation] = {}
         """The running migrations, by move number."""
@@ -151,7 +150,7 @@ class MigrationManager:
         """Start ready migrations, and abandon those whose source has a new leader."""
         node = self._node
         table = node.config.metadata
-        self._peers.set_elision(self._payload_elision.elide if table.moves else None)
+        self._node.peers.set_elision(self._payload_elision.elide if table.moves else None)
         if table.recovery:
             return  # slot ownership is being recovered
         for number, operation in list(self._operations.items()):

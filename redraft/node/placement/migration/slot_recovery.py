@@ -43,7 +43,6 @@ class SlotRecovery:
     def __init__(self, node: NodeCore[ShardContext], proposals: MetadataProposals) -> None:
         self._node = node
         self._proposals = proposals
-        self._registry = node.registry
         self._operation: Operation | None = None
         node.slots_changed.subscribe(node.scheduler.raft_tick.task(self.tick, lambda: node.config.metadata.recovery))
 
@@ -60,7 +59,7 @@ class SlotRecovery:
             if self._operation.is_over:
                 self._operation = None
         elif table.recovery is Recovery.DECIDED:
-            self._operation = Operation(self._node, self._registry, self._steps(), node.shards[0].shard.raft.term)
+            self._operation = Operation(self._node, self._node.registry, self._steps(), node.shards[0].shard.raft.term)
             self._operation.step()
         elif table.last_move or self._differs():
             self._propose(self._decision())
