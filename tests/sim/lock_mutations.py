@@ -84,7 +84,7 @@ LOCK_MUTATIONS = (
     directed("one-attempt-per-node", "a node coordinates one transaction at a time", "failed-node",
              ("node/transactions/commit/coordinator.py", "if not locks_keys and self.attempts:", "if self.attempts:")),
     directed("batch-ignores-placement", "operations that need different nodes share a transaction", "failed-node",
-             ("node/transactions/commit/batching.py",
+             ("node/transactions/commit/attempt.py",
               "{shard: placement_of(shard) for", "{shard: placement_of(0) for")),
     directed("no-relay", "inquiries use only direct links", "broken-link",
              ("node/transactions/service.py", "self._relay.tick()", "pass")),

@@ -13,7 +13,7 @@ from redraft.errors import CommandError
 from redraft.levels import SHARD_FEED
 from redraft.node.node import Node, SessionContext
 from redraft.node.sessions.session import NO_REPLY, Session
-from redraft.node.sessions.tracking_mode import TrackingMode
+from redraft.node.sessions.session_state import TrackingMode
 from redraft.resp.reply import OK, Map, SetReply
 
 _NO_TARGET = "ERR The client ID you want redirect to does not exist"

@@ -18,7 +18,7 @@ from operator import attrgetter, itemgetter
 from typing import Any
 
 from redraft.commands import errors, parse
-from redraft.commands.command import Command
+from redraft.commands.command import Command, Kind
 from redraft.commands.context import Context
 from redraft.commands.traits import CARRIES_SCRIPT, NAMES_SCRIPT
 from redraft.errors import CommandError
@@ -38,12 +38,11 @@ from redraft.node.scripts.calls import (
     WritingCall,
 )
 from redraft.node.scripts.policy import CallPolicy
-from redraft.node.scripts.slot_check import SingleSlotCall
 from redraft.node.scripts.sources import NO_SCRIPT, ScriptSources
-from redraft.node.scripts.tracked_call import TrackedCall
-from redraft.node.sessions.script_reads import ScriptReads
+from redraft.node.sessions.script_reads import ScriptReads, tracked_keys
 from redraft.node.sessions.session import Segment
 from redraft.node.sessions.time_slices import TIME_SLICE_NS, TimeSlices
+from redraft.node.sessions.write_digests import KeyAccess, write_accesses
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.scripting.state import VALUES_PER_CALL, Series
 from redraft.shard.batch import Batch
@@ -51,6 +50,7 @@ from redraft.shard.executor import RUN_NS
 from redraft.shard.script_context import ScriptContext
 from redraft.shard.shard import Shard
 from redraft.shard.speculation import Speculator
+from redraft.slots import key_slot
 
 SHA_BYTES = 40
 """Length of a hex SHA-1; an argument of any other length cannot identify a script."""
@@ -58,6 +58,90 @@ NO_COUNT = "ERR Bad number of keys provided"
 NO_FLAGS: frozenset[str] = frozenset()
 LEADERLESS_FLAGS = frozenset({"no-writes", "allow-stale"})
 MAY_WRITE = "ERR Can not execute a script with write flag using *_ro command."
+ANOTHER_SLOT = "ERR Script attempted to access keys that do not hash to the same slot"
+
+
+class SingleSlotCall(Call):
+    """Wraps a script invocation or series, restricting each invocation to one slot.
+
+    A migration can separate two slots of a shard at any time, breaking scripts that access both. So with `redirect
+    moved`, functions and shebang scripts are always denied a second slot unless flagged `allow-cross-slot-keys`. The
+    allowed slot is that of the first declared key, or else of the first key accessed.
+
+    The check is a wrapper, so it costs other scripts nothing.
+    """
+
+    __slots__ = ("_argvs", "_inner", "_slot")
+
+    def __init__(self, policy: CallPolicy, inner: Call, argvs: list[list[bytes]]) -> None:
+        super().__init__(policy)
+        self._inner = inner
+        self._argvs = argvs
+        self._slot = _declared_slot(argvs[0])
+
+    def begin(self, position: int) -> None:
+        """Start the next invocation of the series."""
+        self._slot = _declared_slot(self._argvs[position])
+        self._inner.begin(position)
+
+    def step(self) -> None:
+        """Periodic hook of the running script."""
+        self._inner.step()
+
+    def call(self, argv: list[bytes]) -> Any:
+        """`redis.call`."""
+        command = self._policy.find(argv)
+        try:
+            slots = [key_slot(argv[position]) for position in command.key_positions(argv)]
+        except CommandError:
+            slots = []  # the command reports its own error
+        for slot in slots:
+            if self._slot is None:
+                self._slot = slot
+            elif slot != self._slot:
+                raise self._policy.rejection(argv, ANOTHER_SLOT)
+        return self._inner.call(argv)
+
+
+def _declared_slot(argv: list[bytes]) -> int | None:
+    return key_slot(argv[3]) if int(argv[2]) else None
+
+
+class TrackedCall(Call):
+    """Wraps one script invocation."""
+
+    __slots__ = ("_context", "_effects", "_inner", "_known", "_send")
+
+    def __init__(
+        self, policy: CallPolicy, inner: Call, context: ScriptContext | None, send: Callable[[list[KeyAccess]], None]
+    ) -> None:
+        """`context` is None for a read-only script."""
+        super().__init__(policy)
+        self._inner = inner
+        self._context = context
+        self._send = send
+        self._effects = 0
+        self._known: set[bytes] = set()
+        """The keys whose last reported access is a read."""
+        self._report([])  # the receiver counts the runs
+
+    def call(self, argv: list[bytes]) -> Any:
+        """`redis.call`."""
+        command = self._policy.find(argv)
+        if keys := [key for key in tracked_keys(command, argv) if key not in self._known]:
+            self._known.update(keys)
+            self._report([*map(KeyAccess, keys)])
+        reply = self._inner.call(argv)
+        if command.kind is Kind.DATA_WRITE and self._context is not None:
+            effects = self._context.effects_from(self._effects)
+            self._effects += len(effects)
+            if writes := [each for effect in effects for each in write_accesses(*effect)]:
+                self._known.difference_update([each.key for each in writes])
+                self._report(writes)
+        return reply
+
+    def _report(self, accesses: list[KeyAccess]) -> None:
+        self._policy.site.report(partial(self._send, accesses))  # a discarded run may have used other keys
 
 
 @dataclass(eq=False)
@@ -132,7 +216,7 @@ class Scripts:
         return TrackedCall(self.policy, call, speculation, self._script_reads.begin_run(caller, self._node.table.level))
 
     def _with_slot_check(self, call: Call, flags: frozenset[str] | None, argvs: list[list[bytes]]) -> Call:
-        """Wrap a call in the single-slot check if that applies (`slot_check`)."""
+        """Wrap a call in the single-slot check if that applies."""
         if self.policy.check_keys is None or flags is None or "allow-cross-slot-keys" in flags:
             return call
         return SingleSlotCall(self.policy, call, argvs) if self.settings.redirect == "moved" else call

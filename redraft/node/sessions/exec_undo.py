@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from redraft.node.base.events import Event
 from redraft.node.sessions.session import ReplyMode, Segment, Session
-from redraft.node.sessions.tracking_mode import TrackingMode
+from redraft.node.sessions.session_state import TrackingMode
 from redraft.resp.elements import is_array
 from redraft.resp.encoder import encode
 from redraft.resp.reply import NIL_ARRAY

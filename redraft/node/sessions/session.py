@@ -39,8 +39,8 @@ from redraft.shard.batch import Batch
 
 if TYPE_CHECKING:
     from redraft.ids import GroupId
+    from redraft.node.sessions.session_state import TrackingMode
     from redraft.node.sessions.subscriptions import Subscriptions
-    from redraft.node.sessions.tracking_mode import TrackingMode
     from redraft.node.transport.link_state import Link
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 import msgspec
@@ -13,6 +14,28 @@ from redraft.shard.batch import Batch
 from redraft.shard.watch_record import WatchRecord
 
 SessionT = TypeVar("SessionT")
+
+
+@dataclass(slots=True)
+class TrackingMode:
+    """What CLIENT TRACKINGINFO reports."""
+
+    bcast: bool = False
+    optin: bool = False
+    optout: bool = False
+    noloop: bool = False
+    prefixes: tuple[bytes, ...] = ()
+    """In BCAST mode, the sorted key prefixes. The empty prefix matches every key."""
+    redirect: int = 0
+    """The id of the client that receives the invalidations; 0 for the connection itself."""
+    is_redirect_broken: bool = False
+    caching: bool = False
+    """Whether CLIENT CACHING applies to the next command."""
+
+    @property
+    def tracks_next_read(self) -> bool:
+        """Whether the client may cache the reply to its next command."""
+        return self.caching if self.optin else not (self.optout and self.caching)
 
 
 class ConnectionDetails(msgspec.Struct, eq=False):

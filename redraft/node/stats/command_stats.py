@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from redraft.commands.command import LATENCY_BUCKETS, Command
-from redraft.node.stats.duplicate_counts import DuplicateCounts
+from redraft.node.stats.counters import DuplicateCounts
 
 FIRST_BITS = 10
 """Redis counts all calls of less than 2**10 ns as calls of one microsecond."""

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING
 
+from redraft.commands.command import Command
 from redraft.resp.quoting import quoted
 from redraft.resp.reply import Status
 from redraft.shard.error_counts import ErrorCounts
@@ -13,6 +15,19 @@ if TYPE_CHECKING:
 
 TICK_BUCKETS = 24
 """Bucket b counts ticks that took [2**(b-1), 2**b) microseconds."""
+
+
+class DuplicateCounts:
+    """Calls and errors to subtract when the statistics of the processes behind a shared port are added."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        """Reset the counts."""
+        self.calls: Counter[Command] = Counter()
+        self.failed_calls: Counter[Command] = Counter()
+        self.errors = ErrorCounts()
 
 
 class Rate:

@@ -19,8 +19,7 @@ from redraft.node.sessions.session import Session
 from redraft.node.sessions.siblings import Siblings
 from redraft.node.stats.acl_log import AclLog
 from redraft.node.stats.command_stats import public
-from redraft.node.stats.counters import NodeStatistics
-from redraft.node.stats.duplicate_counts import DuplicateCounts
+from redraft.node.stats.counters import DuplicateCounts, NodeStatistics
 from redraft.node.stats.hot_key_tracker import HotKeyTracker
 from redraft.node.stats.latency import LatencyMonitor
 from redraft.node.stats.remote_slowlog import RemoteSlowlog

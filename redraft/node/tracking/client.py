@@ -6,7 +6,7 @@ from collections import deque
 from dataclasses import dataclass, field
 
 from redraft.node.sessions.session import Segment, Session
-from redraft.node.sessions.tracking_mode import TrackingMode
+from redraft.node.sessions.session_state import TrackingMode
 from redraft.node.tracking.groups import CommandGroup
 
 

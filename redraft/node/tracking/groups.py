@@ -31,7 +31,7 @@ from redraft.ids import GroupId
 from redraft.levels import ALL_SCRIPT_READS
 from redraft.node.sessions.script_reads import RunId, tracked_keys
 from redraft.node.sessions.session import Session
-from redraft.node.sessions.tracking_mode import TrackingMode
+from redraft.node.sessions.session_state import TrackingMode
 from redraft.node.sessions.write_digests import KeyAccess
 
 MAX_COMMANDS = 1000

@@ -24,7 +24,7 @@ from redraft.node.pubsub.capture import KEY_CHANGES
 from redraft.node.services import NodeServices
 from redraft.node.sessions.script_reads import RunId
 from redraft.node.sessions.session import Session
-from redraft.node.sessions.tracking_mode import TrackingMode
+from redraft.node.sessions.session_state import TrackingMode
 from redraft.node.sessions.write_digests import KeyAccess
 from redraft.node.shards.context import ShardContext
 from redraft.node.tracking.client import CachingClient

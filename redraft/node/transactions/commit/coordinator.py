@@ -13,8 +13,7 @@ from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
 from redraft.ids import NodeId
 from redraft.keyspace.key_set import KeySet
 from redraft.levels import KEY_LOCKS, PAUSE_REPORTS
-from redraft.node.transactions.commit.attempt import Attempt
-from redraft.node.transactions.commit.batching import batches_of
+from redraft.node.transactions.commit.attempt import Attempt, batches_of
 from redraft.node.transactions.commit.environment import Environment
 from redraft.node.transactions.commit.local_reads import read_merged
 from redraft.node.transactions.commit.pacer import Pacer
