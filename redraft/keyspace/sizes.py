@@ -77,7 +77,12 @@ def counted_bytes(value: Stored) -> int:
 
 def added_bytes(items: Iterable[tuple[bytes, Stored]]) -> int:
     """Total allocator overhead of the given keys and their strings."""
-    return sum([content_bytes(key, value) - len(key) - counted_bytes(value) - KEY_BYTES for key, value in items])
+    by_size, total = dict[tuple[int, int], int](), 0
+    for key, value in items:
+        if (size := (len(key), len(value) if type(value) is bytes else -1)) not in by_size or size[1] < 0:
+            by_size[size] = content_bytes(key, value) - len(key) - counted_bytes(value) - KEY_BYTES
+        total += by_size[size]
+    return total
 
 
 def content_bytes(key: bytes, value: Stored) -> int:

@@ -61,7 +61,8 @@ class Follower:
         if (first_new := log.try_append(message.prev_index, message.prev_term, message.entries)) is not None:
             last = Index(message.prev_index + len(message.entries))
             if first_new <= last:
-                self._confs.truncate(first_new)
+                if first_new <= self._confs.last_index:
+                    self._confs.truncate(first_new)
                 self.apply_conf_changes(message.entries[first_new - last - 1 :])
             log.committed = max(log.committed, min(message.commit, last))
             self._on_matched(last)

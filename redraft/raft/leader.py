@@ -19,6 +19,7 @@ Invariants (`check`): sizes are tracked for exactly the uncommitted proposals; n
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
+from operator import attrgetter
 
 from msgspec import structs
 
@@ -54,6 +55,8 @@ from redraft.raft.messages import (
 from redraft.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from redraft.raft.ready import ReadState
 from redraft.raft.rounds import Rounds
+
+_MATCH = attrgetter("match")
 
 
 class Leader:
@@ -188,7 +191,9 @@ class Leader:
 
     def on_persisted(self) -> None:
         """Advance the commit index and any transfer after local entries became durable."""
-        self.commit()
+        # With other voters, a commit needs an acknowledgement too, which usually comes later.
+        if len(self._conf.voters) == 1 or max(map(_MATCH, self.followers.values()), default=0) > self._log.committed:
+            self.commit()
         if self.transferee != NO_NODE:
             self.on_applied()
 

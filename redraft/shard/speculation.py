@@ -405,7 +405,8 @@ class Speculator:
                 self._charge(recipient_at(recipients, last), batch, item, last + 1)
         if run.waiters:
             self.flush_blind_writes()
-        self._executor.enter_transaction(inside=False)
+        if run.waiters or len(batch.items) > 1:  # otherwise only the rollback follows
+            self._executor.enter_transaction(inside=False)
         del self._run
         parts = parts_of(run.effects)
         if replies:  # otherwise all its calls were withdrawn
@@ -521,10 +522,8 @@ class Speculator:
         """The speculative keyspace, excluding blind writes since the last `flush_blind_writes`."""
         return self._apply_executor.keyspace
 
-    @property
-    def scripts_version(self) -> object:
-        """A token that is replaced whenever the logged scripts change."""
-        return self._apply_executor.keyspace.library.scripts_version
+    scripts_version = property(attrgetter("_apply_executor.keyspace.library.scripts_version"))
+    """A token that is replaced whenever the logged scripts change."""
 
     def function_sources(self) -> dict[str, bytes]:
         """The code of each function library, by name."""

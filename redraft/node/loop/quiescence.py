@@ -133,7 +133,7 @@ class Quiescence:
             if shard_ctx.shard.raft.leader is not None and not shard_ctx.shard.raft.is_alone:
                 shard_ctx.activate()  # only a ticking shard notices the skew and transfers leadership (`shard_clock`)
                 node.ticking[shard_ctx] = None
-        if self._heard_at:
+        if self._heard_at and node.raft_ticks - min(self._heard_at.values()) > self._election_ticks():
             self._detect_silent_peers()
 
     def _threshold_ticks(self) -> int:
@@ -259,9 +259,9 @@ class Quiescence:
         idle after one tick without work."""
         node = self._node
         shard_ctx = node.shards[0]
-        if not node.client_idle_ticks or len(node.awake) > 1 or node.scheduler.raft_tick or not shard_ctx.idle_ticks:
-            return 1
         idle_ticks = min(shard_ctx.idle_ticks, node.client_idle_ticks)
+        if not idle_ticks or len(node.awake) > 1 or node.scheduler.raft_tick:
+            return 1
         raft, table = shard_ctx.shard.raft, node.config.metadata
         if (idle_ticks <= self.idle_threshold_ticks and not raft.is_alone) or (
             raft.is_quiesced and not shard_ctx.is_quiesced

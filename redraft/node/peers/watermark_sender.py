@@ -17,7 +17,7 @@ from typing import Protocol
 
 from msgspec import structs
 
-from redraft.ids import GroupId, NodeId
+from redraft.ids import METADATA_GROUP, GroupId, NodeId
 from redraft.levels import QUIESCENCE
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.peers.members import Members
@@ -114,7 +114,9 @@ class WatermarkSender:
         due: dict[Group, Collection[NodeId]] = {}
         version, has_new_state = self._node.config.metadata.version, False
         for group, raft in polled_groups(self._node):
-            if raft.is_parked and self._node.scheduler.is_minor_tick:
+            if (
+                raft.is_parked or (raft.is_quiesced and group == METADATA_GROUP)
+            ) and self._node.scheduler.is_minor_tick:
                 continue
             last, promised, log_end = self._polled.get(group, (None, None)), raft.watermark(), raft.log_end()
             progress = promised.index, log_end.index

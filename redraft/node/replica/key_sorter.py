@@ -28,13 +28,13 @@ class KeySorter:
             self._wait()
         self.changed[shard] = flusher
 
-    def _wait(self) -> None:
-        self._node.scheduler.deferrable_timers.at((self._node.last_input_ms + QUIET_MS) * 1_000_000, self._schedule)
+    def _wait(self, quiet_ms: int = QUIET_MS) -> None:
+        self._node.scheduler.deferrable_timers.at((self._node.last_input_ms + quiet_ms) * 1_000_000, self._schedule)
 
     def _step(self) -> None:
         node, monotonic_ns = self._node, self._node.clock.monotonic_ns
         if node.steady_ms - node.last_input_ms < QUIET_MS:
-            self._wait()
+            self._wait(4 * QUIET_MS)  # the input is likely to continue
             return
         end_ns = monotonic_ns() + SORT_BUDGET_NS
         for shard, flusher in [*self.changed.items()]:

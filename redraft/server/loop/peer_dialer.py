@@ -41,7 +41,7 @@ UNREACHABLE_GRACE_SECONDS = 2.0
 """Grace period before an unreachable peer is logged; it may still be starting."""
 POLL_SECONDS = 0.1
 """Poll interval for membership changes and silent links."""
-LINKED_POLL_SECONDS = 0.4
+LINKED_POLL_SECONDS = 0.5
 """While all links are up, they need only be checked once per ping interval."""
 
 

@@ -60,6 +60,8 @@ BUSY_SCHEDULE_NS = 5_000_000
 """Replaces `SCHEDULE_NS` while another task is busy, such as a snapshot that sends one chunk per yield."""
 IDLE_SCHEDULE_NS = 50_000_000
 """While other tasks are idle, only ticks count toward `SCHEDULE_NS`. This limits a slice, and each wait in it."""
+POLL_GRID_NS = 500_000_000
+"""Pauses of at least this length end at the nearest multiple of it, so that polling tasks share one yield."""
 LINK_READS = 16
 """Maximum reads of `RECEIVE_LARGE_BYTES` per peer link before a Raft clock tick."""
 MAX_BACKLOG = 1000
@@ -191,7 +193,10 @@ class Reactor:
         """Sleep until the first Raft clock tick after `seconds`, or until `over` is set. Polling tasks use this to
         avoid waking an idle node."""
         over = trio.Event() if over is None else over
-        self._pauses.append((time.monotonic_ns() + int(seconds * 1e9), over))
+        until_ns = time.monotonic_ns() + int(seconds * 1e9)
+        if seconds * 1e9 >= POLL_GRID_NS:
+            until_ns = round(until_ns / POLL_GRID_NS) * POLL_GRID_NS
+        self._pauses.append((until_ns, over))
         await over.wait()
 
     def track_busy_task(self, task: Callable[[], Awaitable[None]]) -> Callable[[], Awaitable[None]]:
@@ -290,7 +295,9 @@ class Reactor:
         node.begin_tick()
         self.acceptor.handshakes.seen = 0
         self._serve(events)
-        if (groups or node.undispatched_writes) and not node.persisting:
+        # Only replicated and pipelined writes wait for input that has not arrived yet.
+        may_gather = node.undispatched_writes or (groups and (node.peers.links or self._epoll.poll(0, 1)))
+        if may_gather and not node.persisting:
             self._gather_writes(started_ns)
         next(node.finish_tick(self, has_input=bool(events)), None)
         if node.peers.links:
@@ -299,7 +306,7 @@ class Reactor:
             self._apply_back_pressure()
         if node.shutdown_requested is not None and node.shutdown.may_stop():
             self.stopping = True
-        if self._ticker.has_woken or (node.client_idle_ticks and not node.scheduler.raft_tick):
+        if self._ticker.has_woken or (node.client_idle_ticks and len(node.awake) == 1 and not node.scheduler.raft_tick):
             self._ticker.sleep()
         took_ns = time.monotonic_ns() - started_ns
         self._counters.record_tick(took_ns // 1000)

@@ -41,8 +41,8 @@ def free_bytes(capacity_bytes: int) -> int:
 
 
 def _resource_limit_bytes() -> int:
-    limits = [resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA)]
-    return min([limit for limit in limits if limit != resource.RLIM_INFINITY], default=UNLIMITED)
+    limits = {resource.getrlimit(resource.RLIMIT_AS)[0], resource.getrlimit(resource.RLIMIT_DATA)[0]}
+    return min(limits - {resource.RLIM_INFINITY}, default=UNLIMITED)
 
 
 def _usage_bytes() -> tuple[int, int]:
