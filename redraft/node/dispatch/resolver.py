@@ -121,9 +121,7 @@ class Resolver:
         node = self._node
         if session.close_after_reply or session.closed:
             return IGNORED
-        if session.segments and (
-            session.segments[0].batch is HOLDS_PENDING or session in self._undecided or self._memory_quota.may_be_full()
-        ):
+        if session.segments and (session in self._undecided or self._memory_quota.may_be_full()):
             return LATER
         try:
             # Renamed commands and feature levels are checked on the client's node, not again after forwarding.
@@ -184,6 +182,8 @@ class Resolver:
             return Resolved(Destination.MOVED, command, error)
         if session.multi is not None:
             return Resolved(Destination.HERE, command)
+        if session.segments and session.segments[0].batch is HOLDS_PENDING:
+            return LATER  # a read may not need the leader once the hold has ended
         if command.kind is Kind.DATA_READ and not session.segments and self._shard.is_held:
             if self._may_read_stale(session, command, argv):
                 return Resolved(Destination.STALE_READ, command)

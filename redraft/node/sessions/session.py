@@ -63,7 +63,7 @@ _REFUSES_TRANSACTION = WriteRefusal.TRANSACTION
 
 HOLDS_LATER, HOLDS_PENDING, HOLDS_OUTPUT = Batch(), Batch(), Batch()
 """The scopes of `Session.hold_replies`, as batches that are never applied. The first holds the replies that are added
-later, the second also the pending ones and new commands, and the third also the unsent output and invalidations."""
+later, the second also the pending ones, and the third also the unsent output and invalidations."""
 
 
 class Segment(msgspec.Struct, eq=False):

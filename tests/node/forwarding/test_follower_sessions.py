@@ -121,6 +121,10 @@ class Both:
         answers = []
         for fleet, client in zip(self.fleets, self.clients, strict=True):
             found = [shown(reply) for reply in say(fleet, client, *lines)]
+            while len(found) < len(commands) and client.world.jobs:  # as for MEMORY PURGE
+                client.world.run_jobs()
+                fleet.settle()
+                found += map(shown, client.replies())
             if len(found) < len(commands):  # for commands that wait for a timer or a commit notification
                 fleet.pass_time(50)
                 found += map(shown, client.replies())

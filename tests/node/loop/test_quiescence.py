@@ -502,7 +502,7 @@ def test_a_shard_woken_in_the_tick_in_which_it_quiesces_is_not_ticked_twice(flee
     while not shard_ctx.shard.raft.is_quiesced:
         fleet.pass_time(RAFT_TICK_MS)
     assert not shard_ctx.is_quiesced
-    node.timing.quiescence._detect_silent_peers = shard_ctx.activate
+    node.timing.quiescence._try_quiesce_metadata = shard_ctx.activate
     node.raft_tick()
     assert node.awake.count(shard_ctx) == 1
 
