@@ -200,7 +200,7 @@ def unload(context: Context, argv: list[bytes]) -> Status:
 )  # fmt: skip
 def receipt(context: Context, argv: list[bytes]) -> Status:
     _, _, record_key, until_ms, answer = argv
-    context.keyspace.idempotency_records.put(record_key, answer, keeps_deadline=False)
+    context.keyspace.records_for_write().put(record_key, answer, keeps_deadline=False)
     context.keyspace.idempotency_records.set_deadline(record_key, parse.positive(until_ms))
     return OK
 

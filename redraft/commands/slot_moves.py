@@ -292,7 +292,7 @@ def _database(context: Context, word: bytes) -> Database:
     """The destination database for imported keys, created if this shard has too few."""
     keyspace = context.keyspace
     if word == IDEMPOTENCY_DB:
-        return keyspace.idempotency_records
+        return keyspace.records_for_write()
     if (number := parse.positive(word)) >= len(keyspace.generations):
         limit = keyspace.limit
         keyspace.set_limit(number + 1)

@@ -56,6 +56,8 @@ class CommandTable:
         """Selects the text for an unknown command."""
         self.by_name: dict[bytes, Command] = {}
         """The callable commands, by lower-case and by upper-case name."""
+        self._internal: dict[tuple[bytes, int], dict[bytes, Command]] = {}
+        """Like `calls`, for the internal subcommands that have been logged."""
         self.calls: dict[tuple[bytes, int], Command] = {}
         """Lookup cache for the hot path, keyed by the name as sent and the argument count."""
         self._hidden: set[str] = set()
@@ -175,7 +177,12 @@ class CommandTable:
         """Like `lookup_forwarded`, but includes internal commands and counts arity errors. A client's arity errors are
         counted at reply time instead, because its call may be looked up more than once."""
         call = argv[0], len(argv)
-        return self.calls.get(call) or self._find_call(call) or self._look_up(argv, internal=True)
+        if command := self.calls.get(call) or (call in self._internal and self._internal[call].get(argv[1])):
+            return command
+        command = self._find_call(call) or self._look_up(argv, internal=True)
+        if command.internal and 1 < len(argv) <= MAX_CACHED_ARGC and "|" in command.name:
+            self._internal.setdefault(call, {})[argv[1].upper()] = command
+        return command
 
     def _look_up(self, argv: list[bytes], *, internal: bool) -> Command:
         name = argv[0].lower()

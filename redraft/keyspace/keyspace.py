@@ -105,8 +105,11 @@ class UndoLog(Protocol):
     touches: int
     """The number of changes so far."""
 
-    def on_created(self, database: Database) -> None:
-        """Called when a database is created on first use."""
+    def track(self, database: Database) -> None:
+        """Record a database's changes from now on."""
+
+    def save_layout(self) -> None:
+        """Called before databases are added, replaced or swapped."""
 
     def keeps_index(self, definition: Definition, database: Database) -> bool:
         """Whether an index on a database will exist after the rollback."""
@@ -298,15 +301,22 @@ class Keyspace:
             IDEMPOTENCY_DB: self.idempotency_records
         }
 
+    def records_for_write(self) -> Database:
+        """`idempotency_records`, for adding one. An undo log ignores that database while it is empty."""
+        if self.undo_log is not None:
+            self.undo_log.track(self.idempotency_records)
+        return self.idempotency_records
+
     def database(self, number: int) -> Database:
         """Get a database by number, creating it on first use. Raises IndexError if the number has no generation."""
         database = self.databases.get(number)
         if database is None:
             database = self._new_database(self.generations[number])
+            if self.undo_log is not None:
+                self.undo_log.save_layout()
+                self.undo_log.track(database)
             # Build a new dict, since a caller may be iterating over the old one.
             self.databases = dict(sorted([*self.databases.items(), (number, database)]))
-            if self.undo_log is not None:
-                self.undo_log.on_created(database)
         return database
 
     def maybe_database(self, number: int) -> Database | None:
@@ -324,6 +334,8 @@ class Keyspace:
 
     def set_limit(self, limit: int) -> None:
         """Set the number of accessible databases. Those beyond it keep their data in case the limit is raised again."""
+        if self.undo_log is not None:
+            self.undo_log.save_layout()
         while len(self.generations) < limit:
             self.generations.append(self._next_generation)
             self._next_generation += 1
@@ -346,6 +358,8 @@ class Keyspace:
 
     def _begin_generation(self, number: int, generation: int) -> None:
         """Replace a database with an empty one of an unused generation."""
+        if self.undo_log is not None:
+            self.undo_log.save_layout()
         old, fresh = self.database(number), self._new_database(generation)
         fresh.expired, fresh.expired_fields = old.expired, old.expired_fields
         fresh.changes = old.changes + old.size
@@ -377,6 +391,8 @@ class Keyspace:
 
     def swap(self, first: int, second: int) -> None:
         """Swap two databases (SWAPDB). O(1) apart from watched keys."""
+        if self.undo_log is not None:
+            self.undo_log.save_layout()
         one, other = self.database(first), self.database(second)
         one.changes += 1
         if first == second:

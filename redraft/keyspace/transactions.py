@@ -104,7 +104,8 @@ class Ledger(msgspec.Struct, frozen=True, array_like=True):
 
     def with_commit(self, header: TransactionHeader) -> Ledger:
         """The ledger after a commit."""
-        ledger, shared, coordinator = self.without(header.id), self.shared.copy(), header.coordinator
+        ledger = self.without(header.id) if self.keyed or self.prepared else self
+        shared, coordinator = self.shared.copy(), header.coordinator
         for group in header.terms:
             shared[group] = header.id, shared[group][1] + 1 if group in shared else 1
         if not header.marks:

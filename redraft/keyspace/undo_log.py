@@ -15,6 +15,7 @@ changed collections is measured again.
 from __future__ import annotations
 
 from itertools import chain
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from redraft.keyspace.cache.lost_pages import on_rolled_back
@@ -35,15 +36,14 @@ if TYPE_CHECKING:
 
 NEVER = 1 << 62
 _IMMUTABLE = (bytes, Cold)
+_KEYSPACE_FIELDS = attrgetter("thresholds", "ownership", "lazy_free")
+_DATABASE_FIELDS = attrgetter("changes", "expired", "expired_fields", "dirty", "dirty_strings", "flushing", "lazy_free")
 
 
 class DatabaseUndoLog:
     """The undo log of one database. It temporarily replaces the running flush as the pre-write hook."""
 
-    __slots__ = (
-        "_changes", "_database", "_dirty", "_dirty_strings", "_expired", "_expired_fields", "_flushing", "_lazy_free",
-        "_originals", "_undo_log", "saved",
-    )  # fmt: skip
+    __slots__ = ("_database", "_fields", "_originals", "_undo_log", "saved")
 
     def __init__(self, database: Database, undo_log: KeyspaceUndoLog) -> None:
         self._database = database
@@ -51,10 +51,8 @@ class DatabaseUndoLog:
         self._originals = undo_log.originals
         self.saved: dict[bytes, tuple[Stored | None, int | None]] = {}
         """The original value and deadline of each changed key."""
-        self._changes, self._expired, self._expired_fields = database.changes, database.expired, database.expired_fields
-        self._dirty, self._dirty_strings = database.dirty, database.dirty_strings
-        self._flushing, self._lazy_free = database.flushing, database.lazy_free
-        database.set_aside = ChangeSet(self._dirty, self._dirty_strings, 0)
+        self._fields = _DATABASE_FIELDS(database)
+        database.set_aside = ChangeSet(database.dirty, database.dirty_strings, 0)
         database.dirty, database.dirty_strings = set(), {}
         database.flushing = self
         database.lazy_free = undo_log.lazy_free
@@ -88,9 +86,10 @@ class DatabaseUndoLog:
                 database.cache.request_trim()
             if self._undo_log.indexes.contents:
                 self._undo_log.indexes.on_rolled_back(database, self.saved)
-        database.changes, database.expired, database.expired_fields = self._changes, self._expired, self._expired_fields
-        database.dirty, database.dirty_strings = self._dirty, self._dirty_strings
-        database.flushing, database.lazy_free = self._flushing, self._lazy_free
+        (
+            database.changes, database.expired, database.expired_fields, database.dirty, database.dirty_strings,
+            database.flushing, database.lazy_free,
+        ) = self._fields  # fmt: skip
         database.order.run_keys = RUN_KEYS
         database.set_aside = None
         del self._undo_log  # a reference cycle would keep the saved values until the next garbage collection
@@ -116,27 +115,13 @@ class DatabaseUndoLog:
 class KeyspaceUndoLog:
     """Records all changes to a keyspace from construction until `undo`."""
 
-    __slots__ = (
-        "_abandoned",
-        "_databases",
-        "_generations",
-        "_keyspace",
-        "_lazy_free",
-        "_library",
-        "_limit",
-        "_next_generation",
-        "_ownership",
-        "_parts",
-        "_thresholds",
-        "_unexecuted",
-        "_waiters",
-        "_was_reshaped",
-        "indexes",
-        "lazy_free",
-        "originals",
-        "touches",
-        "unexecuted",
-    )  # fmt: skip
+    touches = 0
+    """The number of pre-write callbacks so far."""
+    unexecuted: Iterator[DbKey] = iter(())
+    """The keys of writes that speculation skipped, evaluated lazily."""
+    _unexecuted: frozenset[DbKey] = frozenset()
+    _was_reshaped = False
+    _layout: tuple[int, int, list[Database]] | None = None
 
     def __init__(self, keyspace: Keyspace) -> None:
         self.lazy_free = LazyFreeQueue()
@@ -144,27 +129,15 @@ class KeyspaceUndoLog:
         self.originals: dict[int, tuple[AnyValue, AnyValue]] = {}
         """(value, copy) by object id for values that may have been modified in place. A change-tracked value is its own
         copy. Keys cannot identify them, because a value may move to another key."""
-        self.touches = 0
-        """The number of pre-write callbacks so far."""
-        self.unexecuted: Iterator[DbKey] = iter(())
-        """The keys of writes that speculation skipped, evaluated lazily."""
-        self._unexecuted: set[DbKey] = set()
         self._keyspace, self.indexes = keyspace, keyspace.indexes
-        self._was_reshaped = False
         self._databases, self._generations = keyspace.databases, keyspace.generations.copy()
-        keyspace.databases = keyspace.databases.copy()
-        self._limit, self._thresholds, self._library = keyspace.limit, keyspace.thresholds, keyspace.library
-        keyspace.library = keyspace.library.overlay()
-        self._ownership = keyspace.ownership
-        self._next_generation, self._abandoned = keyspace._next_generation, keyspace._abandoned
-        self._lazy_free, self._waiters = keyspace.lazy_free, keyspace.waiters
-        keyspace.lazy_free, keyspace._abandoned = self.lazy_free, []
-        keyspace.undo_log = self
+        self._fields, self._library, self._waiters = _KEYSPACE_FIELDS(keyspace), keyspace.library, keyspace.waiters
+        keyspace.library, keyspace.lazy_free, keyspace.undo_log = keyspace.library.overlay(), self.lazy_free, self
         if self._waiters.by_token or keyspace.observers or keyspace._on_change is not None:
             self.copy_waiters()
         self._parts: dict[int, DatabaseUndoLog] = {}
         """Undo logs by database generation, which SWAPDB does not change."""
-        for database in keyspace.parts():
+        for database in keyspace.parts() if keyspace.idempotency_records.size else keyspace.databases.values():
             self._parts[database.generation] = DatabaseUndoLog(database, self)
 
     def copy_waiters(self) -> None:
@@ -172,9 +145,17 @@ class KeyspaceUndoLog:
         if self._keyspace.waiters is self._waiters:
             self._keyspace.adopt_waiters(self._waiters.copy())
 
-    def on_created(self, database: Database) -> None:
-        """Start tracking a database created during speculation."""
-        self._parts[database.generation] = DatabaseUndoLog(database, self)
+    def track(self, database: Database) -> None:
+        """Record a database's changes from now on."""
+        if database.generation not in self._parts:
+            self._parts[database.generation] = DatabaseUndoLog(database, self)
+
+    def save_layout(self) -> None:
+        """Set the original table of databases aside before it can change."""
+        if self._layout is None:
+            keyspace = self._keyspace
+            self._layout = keyspace.limit, keyspace._next_generation, keyspace._abandoned
+            keyspace.databases, keyspace._abandoned = keyspace.databases.copy(), []
 
     def keeps_index(self, definition: Definition, database: Database) -> bool:
         """Whether an index on a database will exist after `undo`."""
@@ -196,7 +177,8 @@ class KeyspaceUndoLog:
         number, key = db_key
         if self._was_reshaped or self.is_reshaped or number >= len(self._generations):
             return True
-        self._unexecuted.update(self.unexecuted)
+        if skipped := {*self.unexecuted}:
+            self._unexecuted |= skipped
         part = self._parts.get(self._generations[number])
         return (part is not None and key in part.saved) or db_key in self._unexecuted
 
@@ -209,23 +191,22 @@ class KeyspaceUndoLog:
 
     def undo(self) -> None:
         """Roll back all changes to the keyspace."""
-        self._was_reshaped = self.is_reshaped
         keyspace = self._keyspace
-        if keyspace.databases != self._databases or keyspace._abandoned:
+        if self._layout is not None:
+            self._was_reshaped = self.is_reshaped
             for database in (*keyspace.databases.values(), *keyspace._abandoned):
                 if database not in self._databases.values() and database.flushing is None:
                     database.abandon()  # it replaced an emptied database
-        keyspace.databases, keyspace.generations[:] = self._databases, self._generations
+            keyspace.databases, keyspace.generations[:] = self._databases, self._generations
+            keyspace.limit, keyspace._next_generation, keyspace._abandoned = self._layout
         for value, copy in self.originals.values():
             if value is copy:
                 change_tracking.undo(value)
         for part in self._parts.values():
             part.undo()
         self.originals.clear()
-        keyspace.limit, keyspace.thresholds, keyspace.library = self._limit, self._thresholds, self._library
-        keyspace.ownership = self._ownership
-        keyspace._next_generation, keyspace._abandoned = self._next_generation, self._abandoned
-        keyspace.lazy_free, keyspace.undo_log = self._lazy_free, None
+        keyspace.thresholds, keyspace.ownership, keyspace.lazy_free = self._fields
+        keyspace.library, keyspace.undo_log = self._library, None
         if keyspace.waiters is not self._waiters or keyspace.observers:
             keyspace.adopt_waiters(self._waiters)
         if self.indexes.contents:

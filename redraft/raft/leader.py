@@ -56,6 +56,8 @@ from redraft.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from redraft.raft.ready import ReadState
 from redraft.raft.rounds import Rounds
 
+BULK_ENTRIES, BULK_ENTRY_BYTES = 8, 1024
+"""A lazy commit index advances by this many entries at a time if they are this small, so followers apply in bulk."""
 _MATCH = attrgetter("match")
 
 
@@ -184,9 +186,10 @@ class Leader:
     def _append(self, data: bytes, kind: EntryKind) -> Index:
         index = Index(self._log.last_index + 1)
         self._log.append(Entry(index, self.term, kind, data))
-        self._uncommitted_bytes += len(data)
-        self._sizes[index] = len(data)
-        self._to_send = bool(self.followers)
+        self._sizes[index] = size = len(data)
+        self._uncommitted_bytes += size
+        if self.followers:
+            self._to_send = True
         return index
 
     def on_persisted(self) -> None:
@@ -209,10 +212,13 @@ class Leader:
         index = Index(quorum.reached(self._conf, self._match)) if self.followers else log.stable
         if index <= log.committed or index < self.first_index:
             return False
-        for each in range(log.committed + 1, index + 1):
-            self._uncommitted_bytes -= self._sizes.pop(each, 0)
+        if index == log.last_index:
+            self._sizes, self._uncommitted_bytes = {}, 0
+        else:
+            self._uncommitted_bytes -= sum([self._sizes.pop(each, 0) for each in range(log.committed + 1, index + 1)])
         log.committed = index
-        self._to_send = bool(self.followers)
+        if self.followers:
+            self._to_send = True
         if self._early_reads:
             early, self._early_reads = self._early_reads, []
             self._begin_round_for(early)
@@ -261,7 +267,7 @@ class Leader:
         return progress.commit_sent < self._log.applying and not (self._defers_commit or self._can_wait(progress))
 
     def _can_wait(self, progress: Progress) -> bool:
-        """Whether a follower's commit index may wait for the next entry or heartbeat."""
+        """Whether a follower's commit index may wait for a later entry or heartbeat."""
         return (
             self._is_commit_lazy
             and not progress.needs_commit
@@ -310,15 +316,17 @@ class Leader:
             progress.wait_for_snapshot()
             self.snapshot_requests.append(member)
             return
+        size, lag = payload_bytes(entries) if entries else 0, log.applying - progress.commit_sent
+        if not (0 < size <= BULK_ENTRY_BYTES and 0 < lag < BULK_ENTRIES and self._can_wait(progress)):
+            progress.commit_sent = log.applying
         self.out.append(
             Append(
-                self._config.id, member, self.term, previous, term, entries, log.applying, self._rounds.newest,
+                self._config.id, member, self.term, previous, term, entries, progress.commit_sent, self._rounds.newest,
                 self._aborted_transfers,
             )
         )  # fmt: skip
-        progress.commit_sent = log.applying
         if entries:
-            progress.on_sent(entries[-1].index, payload_bytes(entries))
+            progress.on_sent(entries[-1].index, size)
         elif progress.state is PROBE:
             progress.awaiting = True
 

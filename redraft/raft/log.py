@@ -6,12 +6,17 @@ Invariants: `applying` ≤ `committed` ≤ `last_index`; `stable` ≤ `last_inde
 from __future__ import annotations
 
 import enum
+from bisect import bisect_right
 from collections.abc import Callable, Mapping
+from itertools import accumulate
+from operator import attrgetter
 from typing import NamedTuple, Protocol
 
 from redraft.ids import GroupId, Index, Term
 from redraft.raft.errors import CompactedError, DivergedError, UnavailableError, UnreadableError
 from redraft.raft.messages import ConfState, Entry, HardState, Position, SnapshotMeta
+
+_DATA = attrgetter("data")
 
 
 class Gap(NamedTuple):
@@ -77,6 +82,11 @@ def payload_bytes(entries: list[Entry]) -> int:
     for entry in entries:
         size += len(entry.data)
     return size
+
+
+def limit_size(entries: list[Entry], max_bytes: int) -> list[Entry]:
+    """Return the longest prefix with at most `max_bytes` of data, but at least one entry."""
+    return entries[: bisect_right([*accumulate(map(len, map(_DATA, entries)))], max_bytes) or 1]
 
 
 class Log:

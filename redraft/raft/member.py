@@ -82,9 +82,6 @@ _SCAN_BYTES = 1 << 20
 """Chunk size for the startup scan of the log for membership changes."""
 
 
-_PROMISES = attrgetter("term", "vote", "promise_ms")
-
-
 class RaftNode:
     """A member of one Raft group.
 
@@ -785,14 +782,14 @@ class RaftNode:
 
     def has_ready(self) -> bool:
         """Whether `ready` would return anything to do."""
-        log, leader = self._log, self.leader
-        if self._messages or (log.applying < log.last_index and log.has_output()):
+        log = self._log
+        if (log.applying < log.last_index and log.has_output()) or self._messages:
             return True
-        if self._follower.snapshot is not None or self._promise.pending_transfer != NO_TRANSFER:
+        if self._promise.ms > self._persisted.promise_ms or self._promise.pending_transfer != NO_TRANSFER:
             return True
-        if self._promise.ms > self._persisted.promise_ms:
-            return True
-        return self._must_persist_vote() if leader is None else leader.has_output()
+        if self.leader is not None:
+            return self.leader.has_output()
+        return self._follower.snapshot is not None or self._must_persist_vote()
 
     def ready(self, *, entries_first: bool = False, may_apply: bool = True) -> Ready:
         """Return the pending work. Each entry is returned once, even while an earlier Ready is being persisted.
@@ -802,35 +799,31 @@ class RaftNode:
         """
         if self._promise.pending_transfer != NO_TRANSFER:
             self._campaign(pre=False, transfer_id=self._promise.pending_transfer)
-        urgent: list[AnyMessage] = []
-        reads = []
-        wanting: list[NodeId] = []
-        leader = self.leader
-        log = self._log
-        later = (
-            not may_apply or log.committed <= log.applying or (entries_first and leader is None and log.has_unstable())
-        )
-        gate = self.apply_gate if leader is None else None
-        committed = [] if later else log.take_committed(self.config.max_committed_bytes_per_ready, gate)
-        if leader is not None:
+        ready, log, leader = Ready(), self._log, self.leader
+        if log.committed > log.applying and may_apply and (leader or not (entries_first and log.has_unstable())):
+            gate = None if leader else self.apply_gate
+            ready.committed = log.take_committed(self.config.max_committed_bytes_per_ready, gate)
+        forces_sync = self._promise.ms > self._persisted.promise_ms
+        if leader is None:
+            ready.snapshot, self._follower.snapshot = self._follower.snapshot, None
+            forces_sync |= log.replaces_entries or self._must_persist_vote()
+        else:
             if leader.followers:
-                leader.replicate(sends_commit=bool(committed))
-            urgent, leader.out = leader.out, urgent
-            reads, leader.reads = leader.reads, []
-            wanting, leader.snapshot_requests = leader.snapshot_requests, wanting
-        snapshot, self._follower.snapshot = self._follower.snapshot, None
-        messages, self._messages = self._messages, []
-        hard_state = HardState(self.term, self._vote, log.committed, self._promise.ms)
-        is_changed = hard_state != self._persisted
-        forces_sync = log.replaces_entries or (
-            _PROMISES(hard_state) != _PROMISES(self._persisted) and self._must_persist()
-        )
-        entries = log.take_unstable() if log.stable < log.last_index or forces_sync else []
-        must_sync = bool(entries) or forces_sync or snapshot is not None
-        return Ready(
-            hard_state if is_changed else None,
-            entries, committed, must_sync, urgent, messages, reads, snapshot, wanting, log.epoch, forces_sync,
-        )  # fmt: skip
+                leader.replicate(sends_commit=bool(ready.committed))
+            if leader.out:
+                ready.urgent, leader.out = leader.out, []
+            if leader.reads or leader.snapshot_requests:
+                ready.reads, ready.snapshot_requests = leader.reads, leader.snapshot_requests
+                leader.reads, leader.snapshot_requests = [], []
+        if self._messages:
+            ready.messages, self._messages = self._messages, []
+        if log.stable < log.last_index or forces_sync:
+            ready.entries, ready.log_epoch, ready.forces_sync = log.take_unstable(), log.epoch, forces_sync
+        if ready.entries or forces_sync or ready.snapshot is not None:
+            ready.must_sync = True
+            if (hard_state := HardState(self.term, self._vote, log.committed, self._promise.ms)) != self._persisted:
+                ready.hard_state = hard_state
+        return ready
 
     def take_urgent(self) -> list[AnyMessage]:
         """Return the messages that may be sent while a Ready is still being persisted: all of a leader's, and a
@@ -846,13 +839,13 @@ class RaftNode:
 
     def advance(self, ready: Ready) -> None:
         """Report that `ready` has been persisted. Call in the order the Readies were taken."""
-        if ready.hard_state is not None and ready.must_sync:
+        if ready.hard_state is not None:
             self._persisted = ready.hard_state
         if ready.snapshot is not None:
             self._log.on_storage_restored(ready.snapshot)
         if ready.entries:
             self._log.stable_to(ready.entries[-1].index, ready.log_epoch)
-        if ready.must_sync and self._amnesia.amnesiac:
+        if self._amnesia.amnesiac and ready.must_sync:
             self._follower.check_recovered()
         if self.leader is None and self.role is Role.CANDIDATE:
             self._count_votes()

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from redraft.ids import Index, Term
 from redraft.raft.errors import CompactedError, UnavailableError
+from redraft.raft.log import limit_size
 from redraft.raft.messages import ConfState, Entry, HardState, SnapshotMeta
 
 
@@ -46,12 +47,7 @@ class MemoryLog:
         if high > self.last_index() + 1 or low >= high:
             raise UnavailableError(f"entries {low} to {high - 1} are not all there")
         found = self._entries[low - self.start.index - 1 : high - self.start.index - 1]
-        size = 0
-        for count, entry in enumerate(found):
-            size += len(entry.data)
-            if size > max_bytes and count:
-                return found[:count]
-        return found
+        return limit_size(found, max_bytes) if len(found) > 1 else found
 
     def write(self, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
         """Persist a Ready's hard state and entries."""

@@ -5,7 +5,7 @@
    whether that needs an fsync; a new commit index alone does not.
 3. Send `messages` once this Ready and all earlier ones are durable.
 4. Apply `committed` entries, which are already durable, in order. Serve each of `reads` once its index is applied.
-5. Call `advance`, in the order the Readies were taken.
+5. After an fsync, call `advance`, in the order the Readies were taken.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ class ReadState(msgspec.Struct, frozen=True):
     index: Index
 
 
-class Ready(msgspec.Struct, frozen=True):
+class Ready(msgspec.Struct):
     """One batch of work for the driver."""
 
-    hard_state: HardState | None
-    """Term, vote, commit index and vote promise; None if unchanged since the last fsync."""
-    entries: list[Entry]
+    hard_state: HardState | None = None
+    """Term, vote, commit index and vote promise; None if unchanged since the last fsync, or without `must_sync`."""
+    entries: Sequence[Entry] = ()
     """Entries to persist, replacing any at the same or higher indexes."""
-    committed: list[Entry]
+    committed: Sequence[Entry] = ()
     """Entries to apply."""
-    must_sync: bool
+    must_sync: bool = False
     """Whether an fsync must come before `advance`."""
     urgent: Sequence[AnyMessage] = ()
     """A leader's messages: they need not wait for its own disk."""

@@ -371,7 +371,7 @@ class Executor:
         for argv in argvs:
             try:
                 reply = handler(context, argv)
-                if type(reply) is not int and reply is not OK and reply is not None:
+                if reply is not OK and type(reply) is not int and reply is not None:
                     size = len(reply) if type(reply) is bytes else _size(command, reply)
                     budget = context.replies
                     budget.unmetered_bytes -= size
@@ -524,6 +524,8 @@ class Executor:
             self.enter_transaction(inside=argvs[0] == MULTI)
             return []
         command = self._logged(argvs[0])
+        if "|" in command.name and len(argvs) == 1:
+            return self.write(None, command, argvs, database)
         if "|" not in command.name and all(map(command.accepts, set(map(len, argvs)))):
             self.followed += len(argvs) if len(argvs) > 1 else len(argvs[0]) // 2
             token = self.write_context.waiter_token

@@ -10,7 +10,6 @@ reply empty (`TTL`), and, before execution, for writes that also read (`GETDEL`)
 from __future__ import annotations
 
 import logging
-from itertools import repeat
 
 from redraft.commands.command import Command, Handler, Kind, Reply
 from redraft.commands.context import Context
@@ -91,7 +90,8 @@ def count_read(context: Context, command: Command, argv: list[bytes], reply: Rep
 
 def count_keys(context: Context, command: Command, argv: list[bytes]) -> None:
     """Count hits and misses by looking the keys up. For a write, call this before executing it."""
-    if keys := command.looked_up(argv):
-        hits = sum(map(context.db.exists, keys, repeat(context.now_ms)))
-        context.tally.hits += hits
-        context.tally.misses += len(keys) - hits
+    for key in command.looked_up(argv):
+        if context.db.exists(key, context.now_ms):
+            context.tally.hits += 1
+        else:
+            context.tally.misses += 1

@@ -440,10 +440,11 @@ class Shard:
         while self.queued or (self.batch.items and (everything or not self._in_flight or self._is_batch_due())):
             if self.raft.is_halted:
                 break  # the batches go to the next leader
-            if not self.queued:
-                self._close_batch()
-            batch = self.queued.popleft()
-            batch.is_early = False
+            if self.queued:
+                batch = self.queued.popleft()
+                batch.is_early = False
+            else:
+                batch, self.batch = self.batch, Batch()
             if not batch.writes:
                 outcomes.append(self._execute(batch, entry.EntryHeader(self.applied.time_ms, 0)))
                 continue
@@ -543,13 +544,14 @@ class Shard:
                 time_ms = header.time_ms
                 if committed.data.startswith(TIMED_COMMIT, entry.HEADER_BYTES):
                     header = execution_header(committed.data, header)
-                self._execute_entry(committed, header, time_ms, outcomes)
+                if outcome := self._execute_entry(committed, header, time_ms):
+                    outcomes.append(outcome)
                 if header.time_ms < time_ms:
                     self.read_clock.set_state(time_ms)
                 self._time_ms = max(self._time_ms, time_ms)
-                keyspace = self.keyspace
-                has_grown, self.executor.has_grown = self.executor.has_grown, False
-                keyspace.cache.on_applied(keyspace, len(committed.data), has_grown)
+                if has_grown := self.executor.has_grown:
+                    self.executor.has_grown = False
+                self.keyspace.cache.on_applied(self.keyspace, len(committed.data), has_grown)
             elif committed.kind is EntryKind.CHANGE:
                 conf = self.raft.apply_change(committed)
                 table_version = int(decode_change(committed.data).context or table_version)
@@ -563,41 +565,47 @@ class Shard:
         if ready.committed:
             self.raft.applied_to(self.applied.index)
 
-    def _execute_entry(
-        self, committed: Entry, header: entry.EntryHeader, time_ms: int, outcomes: list[Outcome]
-    ) -> None:
-        """Execute an entry's commands, and record the replies that its plan asks for."""
-        executor, data, position = self.executor, committed.data, (committed.term, committed.index)
-        cache, has_plan = executor.keyspace.replies, data[0] & entry.HAS_PLAN
-        batch = self._in_flight[0] if self._in_flight and self._in_flight[0].index == committed.index else None
-        budget = executor.read_context.replies
-        size = len(data) + budget.unmetered_bytes  # the replies are subtracted from that budget
+    def _execute_entry(self, committed: Entry, header: entry.EntryHeader, time_ms: int) -> Outcome | None:
+        """Execute an entry's commands. Returns the outcome of its batch, if this replica has proposed it."""
+        in_flight, outcome = self._in_flight, None
+        batch = in_flight[0] if in_flight and in_flight[0].index == committed.index else None
         if batch is None:
-            self.logged_bytes_since_flush += len(data)
-        if batch is not None and batch.plan is not None:
-            if batch.plan.reads:
-                executor.begin(header)
-            repeated = apply_with_reads(executor, [], batch.plan.reads)[READS] if batch.plan.reads else []
-            outcomes.append(self._execute(batch, header))
-            record_plan(
-                cache, batch.plan, [repeated, *outcomes[-1].replies], position, time_ms, size - budget.unmetered_bytes
-            )
-        elif has_plan:  # also for a COMMIT that an earlier leader has prepared
-            executor.begin(header)
-            plan = decode_plan(entry.plan_of(data))
-            sources = apply_with_reads(executor, entry.runs(data), plan.reads)
-            record_plan(cache, plan, sources, position, time_ms, size - budget.unmetered_bytes)
+            self.logged_bytes_since_flush += len(committed.data)
+        if committed.data[0] & entry.HAS_PLAN or (batch is not None and batch.plan is not None):
+            outcome = self._execute_with_plan(committed, batch, header, time_ms)
         elif batch is not None:
-            outcomes.append(self._execute(batch, header))
+            outcome = self._execute(batch, header)
         else:
-            executor.apply_logged(header, entry.runs(data))
+            self.executor.apply_logged(header, entry.runs(committed.data))
         if batch is not None:
             self._pop_in_flight().applied = True
+        cache = self.keyspace.replies
         if cache.waits:
-            record_served(cache, executor.write_context.served, position, time_ms)
+            record_served(cache, self.executor.write_context.served, (committed.term, committed.index), time_ms)
         cache.time_ms = time_ms
         if cache.by_session:
             cache.trim(time_ms)
+        return outcome
+
+    def _execute_with_plan(
+        self, committed: Entry, batch: Batch | None, header: entry.EntryHeader, time_ms: int
+    ) -> Outcome | None:
+        """Execute an entry, and record the replies that its plan asks for."""
+        executor, data, position = self.executor, committed.data, (committed.term, committed.index)
+        budget, outcome = executor.read_context.replies, None
+        size = len(data) + budget.unmetered_bytes  # the replies are subtracted from that budget
+        if batch is not None and (plan := batch.plan) is not None:
+            if plan.reads:
+                executor.begin(header)
+            repeated = apply_with_reads(executor, [], plan.reads)[READS] if plan.reads else []
+            outcome = self._execute(batch, header)
+            sources = [repeated, *outcome.replies]
+        else:  # also for a COMMIT that an earlier leader has prepared
+            executor.begin(header)
+            plan = decode_plan(entry.plan_of(data))
+            sources = apply_with_reads(executor, entry.runs(data), plan.reads)
+        record_plan(self.keyspace.replies, plan, sources, position, time_ms, size - budget.unmetered_bytes)
+        return outcome
 
     def reject_unproposed(self) -> list[Outcome]:
         """Reject all unproposed batches after losing leadership. The log decides the outcome of the others."""

@@ -117,6 +117,7 @@ def _no_owner() -> None:
     return None
 
 
+_READ_SETTINGS = attrgetter("redis_version", "extends_replies", "has_redis_8_formats", "key_cursors")
 _ITEM = attrgetter("item")
 
 
@@ -242,13 +243,11 @@ class Speculator:
         executor = self._executor
         if executor.keyspace is not self._apply_executor.keyspace:
             executor.install_keyspace(self._apply_executor.keyspace)
-        executor.read_context.scripts = self.services
-        executor.read_context.redis_version = self._apply_executor.read_context.redis_version
-        executor.read_context.extends_replies = self._apply_executor.read_context.extends_replies
-        executor.read_context.has_redis_8_formats = self._apply_executor.read_context.has_redis_8_formats
-        executor.read_context.key_cursors = self._apply_executor.read_context.key_cursors
-        if self._context.replies is not self._apply_executor.read_context.replies:
-            executor.limit_replies(self._apply_executor.read_context.replies)
+        own, real = self._reading, self._apply_executor.read_context
+        own.scripts = self.services
+        own.redis_version, own.extends_replies, own.has_redis_8_formats, own.key_cursors = _READ_SETTINGS(real)
+        if self._context.replies is not real.replies:
+            executor.limit_replies(real.replies)
         self._meter = SpeculationMeter(self.quota, batch, executor.keyspace.cache.pages)
         self._undo = KeyspaceUndoLog(self._apply_executor.keyspace)
         self._seed = seed & 0xFFFFFFFF

@@ -21,6 +21,7 @@ from collections.abc import Callable, Sequence
 
 from redraft.ids import METADATA_GROUP, GroupId, Index, Term
 from redraft.raft.errors import CompactedError, UnavailableError, UnreadableError
+from redraft.raft.log import limit_size
 from redraft.raft.messages import ConfState, Entry, HardState, Position, SnapshotMeta
 from redraft.storage.log_sizes import LogSizes
 
@@ -132,12 +133,7 @@ class GroupLog:
             next_large = bisect_right(self._large, low)
             high = min([high, *self._large[next_large : next_large + 1]])
             found = self._read(self.group, low, self.readable_end(low, high), max_bytes)
-        size = 0
-        for count, entry in enumerate(found):
-            size += len(entry.data)
-            if size > max_bytes and count:
-                return found[:count]
-        return found
+        return limit_size(found, max_bytes) if len(found) > 1 else found
 
     def readable_end(self, low: Index, high: Index) -> Index:
         """Clamp a disk read of [low, high) to the readable entries. Raises CompactedError or UnreadableError if

@@ -437,7 +437,7 @@ class Image:
         self._close_mirror()
         if self._is_writable:
             close_database(self._db, f"closing the image {self.path}")
-        self.compactions.running_bytes, self.compactions.is_active = 0, False
+        self.compactions.on_closed()
         self._opened.on_closed(self)
 
 

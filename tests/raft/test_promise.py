@@ -23,6 +23,7 @@ from redraft.raft.messages import (
     AppendReply,
     ConfState,
     Entry,
+    EntryKind,
     HardState,
     Heartbeat,
     HeartbeatReply,
@@ -254,6 +255,7 @@ def test_an_expired_promise_is_not_retained() -> None:
     for _ in range(30):
         raft.tick(0)
         raft.step(Heartbeat(LEADER, FOLLOWER, raft.term, Index(0), 1))
+    raft.step(Append(LEADER, FOLLOWER, TERM, Index(0), Term(0), [Entry(Index(1), TERM, EntryKind.NOOP, b"")], 0, 1))
     assert raft.ready().hard_state == HardState(TERM, promise_ms=200)
     assert ticks_until_it_votes(raft) == 3
 

@@ -99,7 +99,7 @@ class Interpreter:
         self.taken.append(Taken(ready, written=False))
         yield "ready, to be forced to disk:" if ready.must_sync else "ready:"
         if ready.hard_state is not None:
-            yield f"  {'write' if ready.must_sync else 'state'} {shown_state(ready.hard_state)}"
+            yield f"  write {shown_state(ready.hard_state)}"
         for entry in ready.entries:
             yield f"  write {shown_entry(entry)}"
         for entry in ready.committed:

@@ -38,6 +38,7 @@ waiter outlives its client, and each key's history is linearizable (`clients`).
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -436,7 +437,7 @@ class Invariants:
                 )
         require(len(holders) <= 1, f"group {group}: the leases of nodes {holders} overlap")
 
-    def _write(self, machine: Machine, group: GroupId, entries: list[Entry]) -> None:
+    def _write(self, machine: Machine, group: GroupId, entries: Sequence[Entry]) -> None:
         """Check log matching for newly written entries."""
         known = self.groups[group].entries
         seen = self._seen[machine.number, group]

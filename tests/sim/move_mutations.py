@@ -53,7 +53,7 @@ MIGRATION_MUTATIONS = (
         ("commands/slot_moves.py", "if any(key_slot(key) in gone for key in waiter.keys):", "if False:"),
     ), shards=3, only="move"),
     Mutation("trial-keeps-slots", "speculative changes to slot ownership are not rolled back", (
-        ("keyspace/undo_log.py", "        keyspace.ownership = self._ownership\n", ""),
+        ("keyspace/undo_log.py", "keyspace.thresholds, keyspace.ownership,", "keyspace.thresholds, _,"),
     ), shards=3, only="move"),
     Mutation("watched-elsewhere", "a transaction trusts watches on keys that have migrated", (
         ("node/replica/access/key_history.py", "self._search_since_arrival(own, departures)", "pass"),

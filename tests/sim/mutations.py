@@ -67,9 +67,8 @@ MUTATIONS = (
     *SEARCH_MUTATIONS,
     *FIELD_MUTATIONS,
     Mutation("vote-not-synced", "a vote is sent before it is durable", (
-        ("raft/member.py", "must_sync = bool(entries) or forces_sync or snapshot is not None",
-         "must_sync = bool(entries) or snapshot is not None"),
-        ("raft/member.py", "if ready.hard_state is not None and ready.must_sync:", "if ready.hard_state is not None:"),
+        ("raft/member.py", "ready.must_sync = True", "ready.must_sync = bool(ready.entries or ready.snapshot)"),
+        ("node/shards/ready_loop.py", "is_one_phase = False\n", "raft.advance(ready)\n"),
     )),
     Mutation("founders-do-not-wait", "an initial member participates before all the others have accepted it", (
         ("node/peers/bootstrap.py", "self.in_progress = bool(self.awaited)", "pass"),
@@ -125,7 +124,7 @@ MUTATIONS = (
          "and False:"),
     ), only="betray"),
     Mutation("outsiders-get-no-progress", "nodes outside a shard learn late of a write that a voter lacks", (
-        ("node/peers/watermark_sender.py", "= peers, (progress, state)", "= raft.conf.members(), (progress, state)"),
+        ("node/peers/watermark_sender.py", "= (peers, state", "= (raft.conf.members(), state"),
     ), scenario="outside-witness"),
     Mutation("copies-are-let-in", "a copy of a data directory is admitted alongside the original", (
         ("node/peers/fencing.py",
@@ -183,7 +182,7 @@ MUTATIONS = (
          "if each.index is not None]"),
     )),
     Mutation("watch-does-nothing", "EXEC ignores watched keys", (
-        ("node/dispatch/transaction.py", "spoiled = self._watches.must_abort(session, self._state.state_ms)",
+        ("node/dispatch/transaction.py", "spoiled = self._state.watches.must_abort(session, self._state.state_ms)",
          "spoiled = False"),
     )),
     Mutation("applied-twice-after-restart", "the image records an applied index that is one too low", (

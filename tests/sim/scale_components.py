@@ -5,8 +5,6 @@ Frames become smaller, not fewer, and no operation waits for the work that they 
 
 from __future__ import annotations
 
-from collections.abc import Collection
-
 from redraft.ids import NodeId
 from redraft.node.peers.clock_offsets import ClockOffsets, Span
 from redraft.node.peers.peer_watermarks import Group
@@ -20,12 +18,15 @@ from sim.events import MS, SECOND, Events
 class BriefWatermarks(WatermarkSender):
     """Reports only the groups that the sender and the receiver both hold."""
 
-    def _poll(self, peers: list[NodeId]) -> dict[Group, Collection[NodeId]]:
-        due = super()._poll(peers)
-        held = {(group, raft): receivers for (group, raft), receivers in due.items() if not raft.conf.is_unknown}
-        for peer in set[NodeId]().union(*held.values()):
+    def _poll(self, peers: list[NodeId]) -> dict[Group, tuple[list[NodeId], bool]]:
+        held = {
+            (group, raft): ([*filter(raft.conf.has, peers)], has_new_state)
+            for (group, raft), (_, has_new_state) in super()._poll(peers).items()
+            if not raft.conf.is_unknown
+        }
+        for peer in peers if held else ():
             self._peers._frame(peer)  # the frame of an omitted report still counts
-        return {(group, raft): [*filter(raft.conf.has, receivers)] for (group, raft), receivers in held.items()}
+        return held
 
     def _of_groups(self, peer: NodeId, groups: list[Group], history: BootHistoryView) -> list[GroupWatermark]:
         return super()._of_groups(peer, [(group, raft) for group, raft in groups if raft.conf.has(peer)], history)

@@ -11,7 +11,7 @@ from msgspec import structs
 from redraft.commands.command import Command, Reply
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.levels import BULK_MIGRATION, MOVES
-from redraft.node.dispatch.forward_request import ForwardedRequest
+from redraft.node.dispatch.forward_request import INTERNAL, ForwardedRequest
 from redraft.node.forwarding.forwarder import Forwarder
 from redraft.node.forwarding.read_index import ReadIndexReads
 from redraft.node.peers.clock_offsets import ClockOffsets
@@ -109,7 +109,7 @@ class WatchedForwarding(Forwarder):
 
     def forward(self, request: ForwardedRequest) -> None:
         """Forward a request to the leader, reporting migration commands."""
-        if request.is_internal and len(request.commands[0]) > 2 and request.commands[0][2].isdigit():
+        if request.kind is INTERNAL and len(request.commands[0]) > 2 and request.commands[0][2].isdigit():
             self._cluster.watch_move(request.commands[0][1], int(request.commands[0][2]), is_logged=False)
         super().forward(request)
 

@@ -22,18 +22,4 @@ class ShardDispatch(ShardServices):
         self.resolver = Resolver(node, self)
         self.read_batcher = ReadBatcher(node, self)
         self.dispatcher = Dispatcher(node, self, self.read_batcher, self.resolver)
-        self.exec = Transactions(
-            node,
-            self,
-            self.access,
-            node.clients.channels,
-            node.registry,
-            self.needs_leader,
-            node.stats.recorder,
-            self.quota,
-            self.resolver,
-            self.dispatcher,
-            self.session_commands,
-            self.watches,
-            self.scripts,
-        )
+        self.exec = Transactions(node, self, self.needs_leader, self.resolver, self.dispatcher)

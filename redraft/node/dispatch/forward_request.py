@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 from typing import Any
 
 import msgspec
@@ -15,13 +16,32 @@ from redraft.node.sessions.session import NO_REPLY, Session
 NO_TARGET = (NO_NODE, Term(0), 0)
 
 
+class RequestKind(enum.Enum):
+    """Decides how a request is held and retried."""
+
+    ORDINARY = enum.auto()
+    INTERNAL = enum.auto()
+    """A command that this node sends on its own behalf."""
+    BLOCKING = enum.auto()
+    """A single command that may block at the leader, as BLPOP does."""
+    BLOCKING_READ = enum.auto()
+    """A read (XREAD) that blocks locally after obtaining a read index."""
+    WITH_MULTI = enum.auto()
+    """Calls with complete transactions among them (`Request.has_multi`). They are sent once and never held."""
+    PINNED_EXEC = enum.auto()
+    """A transaction whose watches have no portable records, so that only their leader can execute it."""
+
+
+ORDINARY, INTERNAL, BLOCKING, BLOCKING_READ, WITH_MULTI, PINNED_EXEC = RequestKind
+WAITING_KINDS = BLOCKING, BLOCKING_READ
+
+
 class ForwardedRequest(msgspec.Struct, eq=False):
     """One session's commands for the leader, and their delivery state."""
 
     session: Session
     commands: list[list[bytes]]
-    is_internal: bool = False
-    """Whether it is an internal command, which this node sends on its own behalf."""
+    kind: RequestKind = ORDINARY
     packed: bytes | None = None
     """The `entry.pack` encoding of the commands, if available."""
     batch: SharedBatch | None = None
@@ -29,16 +49,8 @@ class ForwardedRequest(msgspec.Struct, eq=False):
     called: list[Command] = []
     """The command of each call, if known. Always set for a write batch."""
     writes: bool = False
-    may_wait: bool = False
-    """Whether it is a single command that may block, as BLPOP does."""
-    blocks_locally: bool = False
-    """Whether it is a blocking read (XREAD), which blocks locally after obtaining a read index."""
     split: TransactionPlan | None = None
     """The transaction plan, if the commands form a transaction."""
-    has_multi: bool = False
-    """Whether it has complete transactions among its calls (`Request.has_multi`). It is sent once and never held."""
-    watches: bool = False
-    """Whether it is a transaction whose watches have no portable records, so that only their leader can execute it."""
     begins_watch: bool = False
     """Whether it contains a WATCH: the keys are then watched at the node that executes it."""
     began_ms: int = 0

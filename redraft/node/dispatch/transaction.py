@@ -15,23 +15,19 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.traits import IN_PLACE, SELECTS, STATELESS
 from redraft.errors import CommandError
 from redraft.keyspace.waiters import DbKey
-from redraft.node.admission.session_commands import SessionCommands
 from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ReadPermit
-from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.state import ShardState
 from redraft.node.dispatch.dispatcher import Dispatcher
-from redraft.node.dispatch.forward_request import ForwardedRequest
+from redraft.node.dispatch.forward_request import ORDINARY, PINNED_EXEC, ForwardedRequest
 from redraft.node.dispatch.resolver import Destination, Resolver
 from redraft.node.dispatch.transaction_plan import Queued, TransactionPlan, database_after
-from redraft.node.pubsub.pubsub import Channels, kind_of
-from redraft.node.replica.access.shard_access import ShardAccess
-from redraft.node.replica.access.watches import Watches
-from redraft.node.replica.memory.write_quota import Verdict, WriteQuota
-from redraft.node.scripts.runner import Scripts
+from redraft.node.pubsub.pubsub import kind_of
+from redraft.node.replica.memory.write_quota import Verdict
+from redraft.node.services import NodeServices
 from redraft.node.sessions.exec_undo import ConnectionState
-from redraft.node.sessions.registry import SessionRegistry
 from redraft.node.sessions.session import NO_REPLY, Session
-from redraft.node.stats.recorder import StatsRecorder
+from redraft.node.shard_services import ShardServices
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard.batch import NEVER_MS, KnownAnswer, Transaction, TransactionStep
 from redraft.shard.watch_record import WatchRecord
@@ -43,34 +39,17 @@ class Transactions:
 
     def __init__(
         self,
-        node: NodeState[ShardState],
-        state: ShardState,
-        access: ShardAccess,
-        channels: Channels,
-        registry: SessionRegistry,
+        node: NodeServices[ShardState],
+        state: ShardServices,
         needs_leader: Event[[ForwardedRequest]],
-        recorder: StatsRecorder,
-        quota: WriteQuota,
         resolver: Resolver,
         dispatcher: Dispatcher,
-        session_commands: SessionCommands,
-        watches: Watches,
-        scripts: Scripts,
     ) -> None:
-        self._scripts = scripts
         self._node = node
         self._state = state
-        self._shard = state.shard
-        self._access = access
-        self._channels = channels
-        self._registry = registry
         self._needs_leader = needs_leader
-        self._recorder = recorder
-        self._quota = quota
         self._resolver = resolver
         self._dispatcher = dispatcher
-        self._session_commands = session_commands
-        self._watches = watches
 
     def execute(self, session: Session, permit: ReadPermit | None) -> Any:
         """Execute EXEC. Returns the reply, or NO_REPLY if it is delivered later. Only the dispatcher may call it."""
@@ -78,31 +57,34 @@ class Transactions:
         if queued is None:
             return CommandError(errors.EXEC_WITHOUT_MULTI)
         failed = session.multi_failed
-        spoiled = self._watches.must_abort(session, self._state.state_ms)
+        spoiled = self._state.watches.must_abort(session, self._state.state_ms)
         if permit is not None and len(session.watch.records) > len(session.watch.keys) and not (failed or spoiled):
             unobserved = [each for key, each in session.watch.records.items() if key not in session.watch.keys]
-            spoiled = self._watches.may_have_changed(unobserved, self._state.state_ms)
+            spoiled = self._state.watches.may_have_changed(unobserved, self._state.state_ms)
         watched = sorted(session.watch.keys if permit is None else session.watch.records)
-        if watched and self._shard.scripts_wait_ahead():
+        if watched and self._state.shard.scripts_wait_ahead():
             spoiled = True  # the keys that pending scripts will change are unknown
-        if watched and not self._shard.accepts_slots({key_slot(key) for _, key in watched}):
+        if watched and not self._state.shard.accepts_slots({key_slot(key) for _, key in watched}):
             spoiled = True  # the keys may change on another shard
         session.end_multi()
         if failed or spoiled:
-            self._registry.unwatching.emit(session)
+            self._node.registry.unwatching.emit(session)
             return CommandError(errors.EXEC_ABORT) if failed else NIL_ARRAY
         where, _, error = self._resolver.resolve_queue(session, queued, may_serve=permit is not None)
         if where is Destination.LEADER:
             self._forward(session, queued)
             return NO_REPLY
-        records, until_ms = session.watch.portable_records(), self._watches.until_ms(watched, self._state.state_ms)
-        self._watches.unwatch(session)
+        records, until_ms = (
+            session.watch.portable_records(),
+            self._state.watches.until_ms(watched, self._state.state_ms),
+        )
+        self._state.watches.unwatch(session)
         if error is not None:
             return error
         if where is Destination.STALE_READ:
-            with self._shard.read_clock.as_of(self._state.state_ms):
+            with self._state.shard.read_clock.as_of(self._state.state_ms):
                 return self._execute_locally(session, queued)
-        if watched and self._shard.batch.speculative and any(_runs_before_data(command) for command, _ in queued):
+        if watched and self._state.shard.batch.speculative and any(_runs_before_data(command) for command, _ in queued):
             return NIL_ARRAY  # session commands would run even if the transaction later aborts
         return self._execute_locally(session, queued, watched, until_ms, records)
 
@@ -111,12 +93,12 @@ class Transactions:
         self._dispatcher.feed_forwarded(session, queued)
         split = TransactionPlan(queued, session.database, self._state.databases(), session.protocol, self._node.users)
         if any(command.is_scripting for command, _ in queued):
-            split.commands = [*map(self._scripts.sources.for_forwarding, split.commands)]
+            split.commands = [*map(self._state.scripts.sources.for_forwarding, split.commands)]
         is_pinned = session.watch.is_remote and not session.watch.portable_records()
-        request = ForwardedRequest(session, split.commands, split=split, watches=is_pinned)
+        request = ForwardedRequest(session, split.commands, PINNED_EXEC if is_pinned else ORDINARY, split=split)
         request.writes = any(command.kind is Kind.DATA_WRITE for command, _ in queued)
         if is_pinned:
-            self._watches.unwatch(session)
+            self._state.watches.unwatch(session)
         # Other watches stay with the session, for whichever node ends up executing the request.
         self._needs_leader.emit(request)
 
@@ -129,8 +111,8 @@ class Transactions:
             answer = partial(self.step_reply, session, command, argv)
             steps.append(TransactionStep(None if command.kind is Kind.SESSION else command, argv, database, answer))
         transaction = Transaction(steps, sorted(session.watch.records), watch_records=session.watch.portable_records())
-        self._registry.unwatching.emit(session)
-        self._scripts.handover.coordinate(session, [(transaction, [b"EXEC"])])
+        self._node.registry.unwatching.emit(session)
+        self._state.scripts.handover.coordinate(session, [(transaction, [b"EXEC"])])
 
     def run_local_commands(self, session: Session, split: TransactionPlan) -> list[Any]:
         """Execute a transaction's session and node commands after the leader has run the rest. Returns their
@@ -138,19 +120,19 @@ class Transactions:
         replies: list[Any] = []
         for position, (command, argv) in enumerate(split.queued):
             if command.needs_leader:
-                self._recorder.remote_slowlog.on_transaction_step(session, command, argv)
+                self._node.stats.recorder.remote_slowlog.on_transaction_step(session, command, argv)
             elif position in split.forwarded_publishes:
-                replies.append(self._channels.count_receivers(kind_of(command), argv[1], session))
+                replies.append(self._node.clients.channels.count_receivers(kind_of(command), argv[1], session))
             else:
                 replies.append(self.step_reply(session, command, argv))
         return replies
 
     def step_reply(self, session: Session, command: Command, argv: list[bytes]) -> Any:
         """Run a session command that is a step of a transaction. Returns its reply."""
-        reply = self._session_commands.execute(session, command, argv, None, in_transaction=True)
+        reply = self._state.session_commands.execute(session, command, argv, None, in_transaction=True)
         if session.closed:  # the step still had to run: others may see its effect, as with PUBLISH
-            self._registry.clean_up(session)
-        return None if reply is NO_REPLY else self._shard.executor.limited(command, session, reply)
+            self._node.registry.clean_up(session)
+        return None if reply is NO_REPLY else self._state.shard.executor.limited(command, session, reply)
 
     def _execute_locally(
         self,
@@ -170,7 +152,9 @@ class Transactions:
                 steps.append(TransactionStep(command, argv, session.database))
                 if command.is_scripting and not command.is_speculative:
                     # A recorded reply must be known before the entry is logged.
-                    may_leave_shard = self._scripts.handover.is_enabled or session.forwarding.recording is not None
+                    may_leave_shard = (
+                        self._state.scripts.handover.is_enabled or session.forwarding.recording is not None
+                    )
             else:
                 answer: Callable[[], Any] = partial(self.step_reply, session, command, argv)
                 if IN_PLACE not in command.traits:
@@ -178,25 +162,25 @@ class Transactions:
                         before = ConnectionState.of(session)
                     answer = KnownAnswer(answer())
                 steps.append(TransactionStep(None, argv, session.database, answer))
-            self._recorder.feed_monitors(session, command, argv)
+            self._node.stats.recorder.feed_monitors(session, command, argv)
         is_metered = False
         if grows:
             calls = [(step.command, step.argv, step.database) for step in steps if step.command is not None]
-            is_metered = self._quota.admit(calls, may_wait=False) is Verdict.TRY
+            is_metered = self._state.quota.admit(calls, may_wait=False) is Verdict.TRY
         transaction = Transaction(steps, watched, until_ms, is_metered, may_leave_shard, watch_records=records)
         call = [b"EXEC"]
         if before is not None:
-            self._registry.exec_undo.begin(session, call, before)
-        if writes or (watched and self._shard.batch.speculative):
-            self._access.write(session, transaction, [call])
+            self._node.registry.exec_undo.begin(session, call, before)
+        if writes or (watched and self._state.shard.batch.speculative):
+            self._state.access.write(session, transaction, [call])
             return NO_REPLY
         if may_leave_shard:
-            reply = self._scripts.handover.read(session, transaction, call)
+            reply = self._state.scripts.handover.read(session, transaction, call)
         else:
-            replies = self._access.read([(session, 1)], transaction, [call], session.database, session)
+            replies = self._state.access.read([(session, 1)], transaction, [call], session.database, session)
             reply = NO_REPLY if replies is None else replies[0]
         if before is not None and reply is not NO_REPLY:
-            self._registry.exec_undo.end(session)
+            self._node.registry.exec_undo.end(session)
         return reply
 
 

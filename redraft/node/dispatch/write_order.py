@@ -11,7 +11,7 @@ from redraft.commands.traits import EXECUTES_QUEUE, WATCHES
 from redraft.error_codes import EARLIER_WRITE_FAILED, NO_LEADER
 from redraft.errors import CommandError
 from redraft.levels import KEY_LOCKS
-from redraft.node.dispatch.forward_request import ForwardedRequest
+from redraft.node.dispatch.forward_request import INTERNAL, WITH_MULTI, ForwardedRequest
 from redraft.node.sessions.pause import changes_data
 from redraft.node.sessions.session import Session
 from redraft.node.sessions.write_refusal import CLUSTER_DOWN, is_cluster_down
@@ -52,7 +52,7 @@ class WriteOrder:
 
     def failed_writers(self, request: ForwardedRequest, data: bytes) -> Iterable[Session]:
         """The sessions with a write that failed with CLUSTERDOWN, given a request's replies. Raises ValueError."""
-        if not (request.writes or request.begins_watch) or _ENCODED not in data or request.is_internal:
+        if not (request.writes or request.begins_watch) or _ENCODED not in data or request.kind is INTERNAL:
             return ()
         if request.split is not None:
             return [request.session] if data.startswith(_ENCODED) and self._writes(request.split.queued) else ()
@@ -61,7 +61,7 @@ class WriteOrder:
         return {
             session: None
             for session, argv in failed
-            if request.has_multi  # its calls fail together, and each client has a write among them
+            if request.kind is WITH_MULTI  # its calls fail together, and each client has a write among them
             or self._guards_writes(self._table.lookup_forwarded(argv), argv)
         }
 

@@ -13,7 +13,7 @@ from redraft.commands.traits import STATELESS, UNWATCHES, WATCHES
 from redraft.node.base.state import ShardState
 from redraft.node.dispatch.components import ShardDispatch
 from redraft.node.dispatch.dispatcher import REPLIES_PER_CHECK, skip
-from redraft.node.dispatch.forward_request import ForwardedRequest
+from redraft.node.dispatch.forward_request import BLOCKING, BLOCKING_READ, WITH_MULTI, ForwardedRequest
 from redraft.node.dispatch.resolver import Destination
 from redraft.node.forwarding.forwarder import Forwarder, may_wait
 from redraft.node.forwarding.read_index import ReadIndexReads
@@ -118,9 +118,7 @@ class FollowerDispatch:
         if not self._write_batcher.enqueue(session, None, called, commands, packed, has_multi=True):
             if called[0].role is not BEGIN or called.index(self._exec) + 1 < len(called):
                 return False
-            self._forwarder.forward(
-                ForwardedRequest(session, commands, writes=True, packed=packed, called=called, has_multi=True)
-            )
+            self._forwarder.forward(ForwardedRequest(session, commands, WITH_MULTI, packed, writes=True, called=called))
         session.last_command = called[-1]
         return True
 
@@ -165,8 +163,9 @@ class FollowerDispatch:
                     where = found.where
                 has_script_read |= command.is_scripting and command.kind is not _WRITE
                 self._join(gathered, command, argv)
-                gathered.may_wait = may_block
-                gathered.blocks_locally = may_block and command.kind is Kind.DATA_READ and self._shard.is_held
+                if may_block:
+                    is_local = command.kind is Kind.DATA_READ and self._shard.is_held
+                    gathered.kind = BLOCKING_READ if is_local else BLOCKING
                 is_long = walk_ns(self._shard.keyspace, session, command, argv) >= CHECK_INTERVAL_NS
                 if may_block or is_long or session.reply_mode is not ReplyMode.ON:
                     self._send(where, gathered)

@@ -14,7 +14,7 @@ from redraft.commands.command import Command
 from redraft.commands.table import CommandTable
 from redraft.levels import USERS
 from redraft.node.admission.access_control import AccessControl
-from redraft.node.dispatch.forward_request import ForwardedRequest
+from redraft.node.dispatch.forward_request import INTERNAL, ForwardedRequest
 from redraft.node.sessions.session import Session
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.outbox import Request
@@ -31,7 +31,7 @@ def with_rights(table: CommandTable, request: ForwardedRequest, packed: bytes) -
     """The encoded commands of a request, and the rules to send with them. A leader of an older version would ignore the
     user, so below level `USERS` each call that depends on it is replaced by one that fails."""
     session = request.session
-    if table.level < USERS and not request.is_internal:
+    if table.level < USERS and request.kind is not INTERNAL:
         calls = [_REFUSAL if _needs_user(session, table.lookup_forwarded(argv)) else argv for argv in request.commands]
         return pack_all(calls), b""
     return packed, b"" if session.permissions is None else session.permissions.text

@@ -47,7 +47,15 @@ from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.state import ShardState
 from redraft.node.base.wait_limit import wait_limit_ms
 from redraft.node.dispatch.components import ShardDispatch
-from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
+from redraft.node.dispatch.forward_request import (
+    BLOCKING_READ,
+    INTERNAL,
+    NO_TARGET,
+    PINNED_EXEC,
+    WAITING_KINDS,
+    WITH_MULTI,
+    ForwardedRequest,
+)
 from redraft.node.dispatch.transaction_plan import TransactionPlan, requeued
 from redraft.node.forwarding.forwarded_rights import with_rights
 from redraft.node.forwarding.read_index import ReadIndexReads
@@ -159,25 +167,25 @@ class Forwarder:
         self._schedule_tick()
         session = request.session
         request.deadline_ns = self._node.running.now_ns() + HOLD_MS * 1_000_000
-        if request.may_wait and request.writes:
+        if request.kind in WAITING_KINDS and request.writes:
             self._assign_token(request)
             request.began_ms, session.forwarding.wait_began_ms = session.forwarding.wait_began_ms, 0
         self.requests[session.id] = request
         blocked = Blocked(WaitKind.LEADER, on_cancel=lambda: self._forget(session))
-        if request.may_wait:
+        if request.kind in WAITING_KINDS:
             request.asked_ns = self._node.clock.monotonic_ns()
             blocked.on_timeout = lambda: self._interrupt(request, by_error=False)
             blocked.on_error = lambda: self._interrupt(request, by_error=True)
         self._registry.block(session, blocked)
-        if not request.has_multi:
+        if request.kind is not WITH_MULTI:
             self.hold(request)
         elif not self.send_now(request):
             self._take_back(request)
 
     def _take_back(self, request: ForwardedRequest) -> None:
-        """End an unexecuted request that cannot be held as it is: a write batch, or one that `has_multi`."""
+        """End an unexecuted request that cannot be held as it is: a write batch, or one `WITH_MULTI`."""
         self.end(request)
-        if request.has_multi:
+        if request.kind is WITH_MULTI:
             self._no_multi_until_ms = self._node.steady_ms + NO_MULTI_MS
         if request.batch:
             self._write_batcher.unbatch(request)
@@ -185,7 +193,7 @@ class Forwarder:
             self._registry.return_calls(request.session, request.commands)
 
     def may_send_multi(self) -> bool:
-        """Whether the leader is likely to accept a request that `has_multi`."""
+        """Whether the leader is likely to accept a request `WITH_MULTI`."""
         return (
             self._node.table.level >= MIXED_TRANSACTIONS
             and self._node.steady_ms >= self._no_multi_until_ms
@@ -224,7 +232,7 @@ class Forwarder:
         if self._peers.busy:
             self._find_endless()
             for request in list(self.held.values()):
-                if not request.is_internal and self.held.get(request.session.id) is request:
+                if request.kind is not INTERNAL and self.held.get(request.session.id) is request:
                     self.answer_if_blocked(request)
         is_led = self._shard.raft.leader is not None or self.is_reachable(self._shard.raft.leader_id)
         self._state.is_leaderless = self._state.is_leaderless and not is_led
@@ -252,7 +260,7 @@ class Forwarder:
     def _find_endless(self) -> None:
         """Mark the scripts that were sent to a busy node."""
         for request in [each for each in self.requests.values() if each.to in self._peers.busy]:
-            request.may_be_endless = not request.is_internal and any(
+            request.may_be_endless = request.kind is not INTERNAL and any(
                 self._node.table.lookup_forwarded(argv).has_inner_calls for argv in request.commands
             )
 
@@ -284,7 +292,7 @@ class Forwarder:
         """Fail a request for lack of a leader. If it contains an `allow-stale` script, reroute its commands instead;
         the others return here as new requests."""
         session = request.session
-        commands = request.commands if request.split is None and not request.is_internal else []
+        commands = request.commands if request.split is None and request.kind is not INTERNAL else []
         if not any(
             self._resolver.runs_without_data(self._node.table.lookup_forwarded(argv), argv) for argv in commands
         ):
@@ -310,7 +318,7 @@ class Forwarder:
             if leading is None and self._registry.cut_short(request.session):
                 continue
             if (
-                not request.is_internal
+                request.kind is not INTERNAL
                 and request.session.gets_redirects(self._node.settings)
                 and self._answer_moved(request)
             ):
@@ -321,7 +329,7 @@ class Forwarder:
                 self._execute_locally(request, permit)
             elif request.refused_by == asked or not self.is_reachable(leader):
                 continue
-            elif request.blocks_locally:
+            elif request.kind is BLOCKING_READ:
                 self.end(request)
                 self._reads.enqueue(request.session, request.commands)
             elif self._may_forward(request):
@@ -329,7 +337,7 @@ class Forwarder:
 
     def _has_lost_watches(self, request: ForwardedRequest, leader: NodeId) -> bool:
         """Whether a transaction's watches are broken, or pinned to a node that no longer leads."""
-        if request.watches:
+        if request.kind is PINNED_EXEC:
             return self._proxy_nodes.get(request.session) != leader
         return request.split is not None and request.session.watch.is_dirty
 
@@ -342,16 +350,16 @@ class Forwarder:
     def reroute(self) -> None:
         """Reroute all unsent requests after a slot map change."""
         self._write_batcher.reroute()
-        for request in [each for each in self.held.values() if not each.is_internal]:
+        for request in [each for each in self.held.values() if each.kind is not INTERNAL]:
             session = request.session
             passed_ms = (self._node.clock.monotonic_ns() - request.asked_ns) // 1_000_000
             commands = request.commands
-            if request.watches:
+            if request.kind is PINNED_EXEC:
                 self.abort(request)
                 continue
             if request.split is not None:
                 commands = requeued(session, request.split.queued)
-            elif request.may_wait:
+            elif request.kind in WAITING_KINDS:
                 commands = [with_remaining_timeout(commands[0], passed_ms)]
             self.end(request)
             session.forwarding.wait_began_ms = request.began_ms
@@ -432,26 +440,26 @@ class Forwarder:
         if session.permissions is not None or session.user != DEFAULT_USER:
             packed, permissions = with_rights(self._node.table, request, packed)
         group, sender = self._shard.group, 0
-        if request.writes and not request.is_internal and self._node.table.level >= EXACTLY_ONCE:
+        if request.writes and request.kind is not INTERNAL and self._node.table.level >= EXACTLY_ONCE:
             sender, request.sent_after = self._sender, max(self.answered_index, self._shard.applied.index)
         self._peers.send_request(
             leader,
             Request(
                 session.id, request.number, session.database,
                 session.protocol if request.split is None else request.split.protocol, packed,
-                request.split is not None,
-                session.written.get(group, 0), request.token, term if sender or request.token or request.watches else 0,
-                group, request.began_ms, epoch, request.is_internal, session.gets_redirects(self._node.settings),
+                request.split is not None, session.written.get(group, 0), request.token,
+                term if sender or request.token or request.kind is PINNED_EXEC else 0,
+                group, request.began_ms, epoch, request.kind is INTERNAL, session.gets_redirects(self._node.settings),
                 session.user, permissions, session.reports_reads, self._node.table.log_level,
                 is_no_touch=NO_TOUCH_FLAG in session.flags, is_shared=self._is_shared(request), sender=sender,
                 watch_records=() if request.split is None else (*session.watch.portable_records(),),
-                has_multi=request.has_multi,
+                has_multi=request.kind is WITH_MULTI,
             ),
         )  # fmt: skip
 
     def _is_shared(self, request: ForwardedRequest) -> bool:
         """Whether a request has all remaining calls of a batch of several clients, or likewise must not wait."""
-        if (request.batch and len(request.batch.clients) > 1) or request.has_multi:
+        if (request.batch and len(request.batch.clients) > 1) or request.kind is WITH_MULTI:
             return True
         session = request.batch.senders[0] if request.batch else request.session
         return session.id in self._registry.batched_calls and not session.backlog
@@ -464,7 +472,7 @@ class Forwarder:
         session.forwarding.wait_began_ms = request.began_ms
         if session.watch.is_remote:
             session.watch.on_observer_lost()
-        if request.is_internal:
+        if request.kind is INTERNAL:
             self.add_internal(session, request.commands, request.packed)
             self._registry.unblock(session, NO_REPLY)
             return
@@ -510,7 +518,7 @@ class Forwarder:
     def is_blocked_remotely(self, session: Session) -> bool:
         """Whether the session has a blocking command outstanding on the leader."""
         request = self.requests.get(session.id)
-        return request is not None and request.may_wait and request.to != NO_NODE
+        return request is not None and request.kind in WAITING_KINDS and request.to != NO_NODE
 
     def _interrupt(self, request: ForwardedRequest, *, by_error: bool) -> None:
         """End a request's wait early (CLIENT UNBLOCK). If it was not sent yet, it ends here; otherwise the leader is
@@ -566,10 +574,10 @@ class Forwarder:
     def fail(self, request: ForwardedRequest, text: str) -> None:
         """Answer each call of a request with an error."""
         watch = request.session.watch
-        if request.watches or (request.split is not None and watch.is_remote):
+        if request.kind is PINNED_EXEC or (request.split is not None and watch.is_remote):
             self.close_proxy(request.session)
         watch.is_dirty |= request.begins_watch and watch.is_remote  # its keys have no records
-        if request.has_multi:
+        if request.kind is WITH_MULTI:
             replies = Mixed(request.called).refusals(CommandError(text))
             self.finish(request, encode_all(replies, request.session.protocol))
             return
@@ -582,7 +590,7 @@ class Forwarder:
         for request in list(self.requests.values()):
             if request.to != NO_NODE and (request.writes or request.token):
                 self.fail(request, UNKNOWN_OUTCOME)
-            elif request.session.parent is not None and not request.is_internal:
+            elif request.session.parent is not None and request.kind is not INTERNAL:
                 self.fail(request, NO_LEADER)
 
     def check(self) -> None:
@@ -593,10 +601,10 @@ class Forwarder:
         )
         for request in self.requests.values():
             assert request.session.blocked is not None
-            assert request.session.id not in self.held or (request.to == NO_NODE and not request.has_multi)
-            assert request.session.id not in self.held or request.is_internal or self._has_current_route(request)
+            assert request.session.id not in self.held or (request.to == NO_NODE and request.kind is not WITH_MULTI)
+            assert request.session.id not in self.held or request.kind is INTERNAL or self._has_current_route(request)
             assert request.to == NO_NODE or request.is_in_doubt or self._peers.can_answer(request.to)
-            assert not request.may_wait or len(request.commands) == 1
+            assert request.kind not in WAITING_KINDS or len(request.commands) == 1
 
     def add_internal(self, session: Session, commands: list[list[bytes]], packed: bytes | None = None) -> None:
         """Add internal commands to the open batch; `session` gets the replies. Commands that add keys are rejected near
@@ -660,13 +668,13 @@ class Forwarder:
         if request.split is not None:
             self._finish_transaction(request, request.split, data)
             return
-        if not request.is_internal:
+        if request.kind is not INTERNAL:
             called, executed = request.called or list(map(self._node.table.lookup_forwarded, request.commands)), data
             if data.endswith(encode_returned(1)) and (
                 returned := returned_positions(replies := split_replies(data, len(called)))
             ):
                 called, executed = called[: returned[0]], b"".join(replies[: returned[0]])
-            if request.has_multi and b"\r\n-" in executed:
+            if request.kind is WITH_MULTI and b"\r\n-" in executed:
                 self._recorder.record_forwarded(*_own_replies(called, executed), 0, request.to)
             elif called:
                 self._recorder.record_forwarded(called, executed, 0, request.to)
@@ -695,7 +703,7 @@ class Forwarder:
 
     def _coordinate(self, request: ForwardedRequest) -> None:
         """Pass an unexecuted request whose first call cannot run within the shard to this node's coordinator."""
-        if request.watches:
+        if request.kind is PINNED_EXEC:
             self.abort(request)
             return
         self.end(request)
@@ -709,10 +717,10 @@ class Forwarder:
 
     def _on_refused(self, request: ForwardedRequest) -> None:
         """Handle a request that was refused without being executed."""
-        if request.watches:
+        if request.kind is PINNED_EXEC:
             self.abort(request)
             return
-        if request.batch or request.has_multi:  # the limit applies once its calls are sent separately
+        if request.batch or request.kind is WITH_MULTI:  # the limit applies once its calls are sent separately
             self._take_back(request)
         elif not self._may_retry(request):
             self.fail(request, NO_LEADER)
@@ -723,7 +731,7 @@ class Forwarder:
             if request.token:  # the log may still report the old token's wait as ended
                 self._blocking.untrack_forwarded(request.token)
                 self._assign_token(request)
-            if request.may_wait:
+            if request.kind in WAITING_KINDS:
                 now_ns = self._node.clock.monotonic_ns()
                 passed_ms = (now_ns - request.asked_ns) // 1_000_000
                 request.commands, request.packed = [with_remaining_timeout(request.commands[0], passed_ms)], None
@@ -733,7 +741,7 @@ class Forwarder:
 
     def _may_retry(self, request: ForwardedRequest) -> bool:
         """Whether a request that had no effect is within its limit. A blocking command may outlast many leaders."""
-        if request.may_wait or request.is_internal:
+        if request.kind in WAITING_KINDS or request.kind is INTERNAL:
             return True
         queued = [] if request.split is None else request.split.queued
         return self._node.retries.allows(request.session, queued[0][1] if queued else request.commands[0])
@@ -744,7 +752,7 @@ class Forwarder:
 
     def _may_wait_again(self, request: ForwardedRequest) -> bool:
         """Whether a request is a blocking read or WAIT that the next leader can continue."""
-        return request.may_wait and not request.writes and self._node.table.level >= EXACTLY_ONCE
+        return request.kind in WAITING_KINDS and not request.writes and self._node.table.level >= EXACTLY_ONCE
 
     def on_lost(self, peer: NodeId) -> None:
         """Handle the loss of a link. Requests sent to that peer may or may not have been executed."""
@@ -780,9 +788,9 @@ class Forwarder:
                 self._blocking.follow_log(request.session, request.token, request.term, call, self.end(request))
             elif request.writes or request.token:
                 self.fail(request, UNKNOWN_OUTCOME)
-            elif request.may_wait:
+            elif request.kind in WAITING_KINDS:
                 self.fail(request, errors.UNBLOCKED_BY_CHANGE)
-            elif request.watches:
+            elif request.kind is PINNED_EXEC:
                 self.abort(request)
             elif request.may_be_endless or not self._may_retry(request):
                 self.fail(request, NO_LEADER)

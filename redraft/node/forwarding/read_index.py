@@ -30,7 +30,7 @@ from redraft.node.base.read_permit import ALWAYS, PermitKind, ReadPermit
 from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.dispatch.components import ShardDispatch
-from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
+from redraft.node.dispatch.forward_request import BLOCKING, BLOCKING_READ, NO_TARGET, ForwardedRequest
 from redraft.node.dispatch.read_batcher import PendingReads
 from redraft.node.sessions.blocked import Blocked, WaitKind
 from redraft.node.sessions.registry import SessionRegistry
@@ -276,9 +276,9 @@ class ReadIndexReads:
         blocks_locally: bool,
     ) -> None:
         request = ForwardedRequest(session, commands)
-        request.may_wait = self._may_wait(commands)
-        request.blocks_locally = request.may_wait and blocks_locally and self._shard.is_held
-        if request.blocks_locally:  # it needs another read index; other reads may go to the same node
+        if self._may_wait(commands):
+            request.kind = BLOCKING_READ if blocks_locally and self._shard.is_held else BLOCKING
+        if request.kind is BLOCKING_READ:  # it needs another read index; other reads may go to the same node
             request.refused_by = refused_by
         self._needs_leader.emit(request)
 

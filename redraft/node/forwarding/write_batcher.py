@@ -28,7 +28,7 @@ from redraft.ids import NodeId, Term
 from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.dispatch.components import ShardDispatch
-from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
+from redraft.node.dispatch.forward_request import NO_TARGET, ORDINARY, WITH_MULTI, ForwardedRequest
 from redraft.node.sessions.batching import SharedBatch, check_batched, returned_positions
 from redraft.node.sessions.internal_sessions import new_internal_session
 from redraft.node.sessions.no_touch import NO_TOUCH_FLAG
@@ -135,7 +135,7 @@ class WriteBatcher:
         if batch_session.protocol != first.protocol:
             batch_session.set_protocol(first.protocol)
         request = ForwardedRequest(batch_session, [], writes=True, called=batch.called, packed=bytes(batch.packed))
-        request.batch, request.has_multi = batch, batch.has_multi
+        request.batch, request.kind = batch, WITH_MULTI if batch.has_multi else ORDINARY
         self._registry.batched_calls[batch_session.id] = batch.calls
         return request
 

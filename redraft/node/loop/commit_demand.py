@@ -1,6 +1,6 @@
 """Decides whether a follower needs its shard's commit index promptly, which each acknowledgement tells the leader.
 
-Otherwise the index arrives with the next entry or heartbeat, which halves the frames of a write. This affects only how
+Otherwise the index arrives with a later entry or heartbeat, which halves the frames of a write. This affects only how
 soon a follower applies entries. A linearizable read asks for a read index, and the commit index comes with that.
 """
 

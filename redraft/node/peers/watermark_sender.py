@@ -11,8 +11,7 @@ causes a full report.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import Protocol
 
 from msgspec import structs
@@ -87,10 +86,13 @@ class WatermarkSender:
             return
         head, self._pruned_version = self._head(history), self._node.config.metadata.version
         due: defaultdict[NodeId, list[GroupWatermark]] = defaultdict(list)
-        for (group, raft), receivers in self._poll(peers).items():
+        for (group, raft), (receivers, has_new_state) in self._poll(peers).items():
             report = self._of_group(group, raft, history)
             for peer in receivers:
-                due[peer].append(self._for_peer(peer, report, raft))
+                if not has_new_state and (sent := self._last_sent.get(peer)) and group in sent.groups:
+                    due[peer].append(structs.replace(report, of_receiver=sent.groups[group].of_receiver))
+                else:
+                    due[peer].append(self._for_peer(peer, report, raft))
         for peer in peers:
             sent = self._last_sent.get(peer)
             if sent is None or sent.head != structs.replace(head, heard=self._records.token_of(peer)):
@@ -108,11 +110,11 @@ class WatermarkSender:
                 groups = tuple(self._of_groups(peer, active_groups(self._node), history))
                 self._peers.piggyback_watermark(peer, structs.replace(sent.head, groups=groups))
 
-    def _poll(self, peers: list[NodeId]) -> dict[Group, Collection[NodeId]]:
-        """Return the groups to report in this tick, each with its receivers. If more than progress has changed, also
-        prune the records of removed nodes."""
-        due: dict[Group, Collection[NodeId]] = {}
-        version, has_new_state = self._node.config.metadata.version, False
+    def _poll(self, peers: list[NodeId]) -> dict[Group, tuple[list[NodeId], bool]]:
+        """Return the groups to report in this tick, each with its receivers and whether more than its progress has
+        changed. If so, also prune the records of removed nodes."""
+        due: dict[Group, tuple[list[NodeId], bool]] = {}
+        version = self._node.config.metadata.version
         for group, raft in polled_groups(self._node):
             if (
                 raft.is_parked or (raft.is_quiesced and group == METADATA_GROUP)
@@ -125,9 +127,8 @@ class WatermarkSender:
                 {*raft.amnesiac_peers}, {*raft.peer_watermarks()}, self._records.boots_recorded.get(group),
             )  # fmt: skip
             if (progress, state) != last:
-                has_new_state |= state != last[1]
-                due[group, raft], self._polled[group] = peers, (progress, state)
-        if has_new_state:
+                due[group, raft], self._polled[group] = (peers, state != last[1]), (progress, state)
+        if any(map(itemgetter(1), due.values())):
             self._records.prune_removed()
         return due
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from operator import attrgetter
-
 from redraft.commands.command import Command, Reply
 from redraft.errors import CommandError
 from redraft.node.base.state import ShardState
@@ -20,8 +18,6 @@ from redraft.resp.encoder import ENCODED_OK, encode, encode_all
 from redraft.resp.reply import OK
 from redraft.shard.batch import Batch, EffectReplay, Transaction
 from redraft.shard.shard import Outcome
-
-_BATCH, _IS_RETRYABLE = attrgetter("batch"), attrgetter("is_retryable")
 
 
 def _writers(batch: Batch) -> set[Session]:
@@ -51,15 +47,16 @@ class ReplyDelivery:
 
     def deliver(self, outcomes: list[Outcome]) -> None:
         """Deliver the replies of executed batches to their sessions."""
-        if free := [*map(_BATCH, filter(_IS_RETRYABLE, outcomes))]:
-            self._retry.take(free)
-        if outcomes and self._node.settings.maxmemory:
+        for outcome in outcomes:
+            if outcome.is_retryable:
+                self._retry.take([each.batch for each in outcomes if each.is_retryable])
+                break
+        if self._node.settings.maxmemory and outcomes:
             self._memory_quota.refresh()
         if self._registry.exec_undo.pending:
             for outcome in outcomes:
                 if not outcome.batch.is_exclusive:
                     self._registry.exec_undo.on_batch(outcome.batch, outcome.replies)
-        outgoing, group = self._registry.outgoing, self._shard.group
         resumed: list[Session] = []
         for outcome in outcomes:
             batch, replies = outcome.batch, outcome.replies
@@ -89,11 +86,11 @@ class ReplyDelivery:
                 segment.batch = None
                 session = segment.session
                 if index is not None:
-                    session.written[group] = index
+                    session.written[self._shard.group] = index
                 if session.closed:
                     continue
                 session.drain()
-                outgoing[session] = None
+                self._registry.outgoing[session] = None
                 if (
                     (session.backlog or session.unread)
                     and not session.segments

@@ -100,36 +100,35 @@ class ReadyLoop:
     def drive_raft(self, *, entries_first: bool) -> Persist | None:
         """Propose, send, apply and reply until something must be persisted. Returns that Ready, or None. The group
         stays scheduled while it has work. For `entries_first` see `TickLoop.drive_raft`."""
-        node, shard, lifecycle = self._node, self._shard, self._lifecycle
+        node, shard = self._node, self._shard
         raft = shard.raft
-        if lifecycle.drop_pending:
-            lifecycle.try_drop()
+        if self._lifecycle.drop_pending:
+            self._lifecycle.try_drop()
         if shard.batch.items or shard.queued:
             self.propose()
         if self._repair.is_active:
-            lifecycle.step_repair()
+            self._lifecycle.step_repair()
             self._locks.refresh()
-        is_one_phase, self.has_one_phase_entry = self.has_one_phase_entry, False
+        if is_one_phase := self.has_one_phase_entry:
+            self.has_one_phase_entry = False
         while raft.has_ready():
             # A log repair may have begun after another shard has returned its part.
             if node.is_repairing_log and not is_one_phase:
                 break
             self._has_advanced = True
-            if self._applied_ms == node.steady_ms and not self._state.is_ready_leader and self._is_over_apply_budget():
+            if not self._state.is_ready_leader and self._applied_ms == node.steady_ms and self._is_over_apply_budget():
                 break
-            if raft.leader is not None and not raft.is_alone and shard.has_writes():
+            if not raft.is_alone and raft.leader is not None and shard.has_writes():
                 self._leadership.defer_commit_broadcast()
             ready = raft.ready(entries_first=entries_first, may_apply=not node.is_repairing_log)
             if ready.urgent:
                 self._peers.send_raft(shard.group, ready.urgent)
             if ready.snapshot_requests:
-                lifecycle.request_snapshots(ready.snapshot_requests)
-            if has_applied := ready.committed or ready.snapshot is not None:
+                self._lifecycle.request_snapshots(ready.snapshot_requests)
+            if ready.committed or ready.snapshot is not None:
                 self._apply(ready)
-            if ready.reads or (has_applied and self._forwarder.unapplied_indexes):
+            elif ready.reads:
                 self._forwarder.on_read_indexes(self._reads.on_read_states(ready.reads))
-            if has_applied and self._reads.rounds:
-                self._reads.step()
             if ready.must_sync:
                 kind = OnePhasePersist if is_one_phase else MultiNodePersist
                 return tuple.__new__(
@@ -138,7 +137,6 @@ class ReadyLoop:
             is_one_phase = False
             if ready.messages:
                 self._peers.send_raft(shard.group, ready.messages)
-            raft.advance(ready)
         else:
             if not ((shard.batch.items or shard.queued) and shard.may_propose()):
                 del node.scheduler.groups[shard.group]
@@ -176,6 +174,10 @@ class ReadyLoop:
         if node.scheduler.applied:
             node.scheduler.applied.run()
         self._blocking.on_applied()
+        if ready.reads or self._forwarder.unapplied_indexes:
+            self._forwarder.on_read_indexes(self._reads.on_read_states(ready.reads))
+        if self._reads.rounds:
+            self._reads.step()
 
     def _is_over_apply_budget(self) -> bool:
         """Whether the tick's budget for applying other leaders' entries is used up. A node that was down may be a

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import groupby, islice, repeat
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 
 from redraft.commands.command import Kind, Reply
 from redraft.commands.lock_keys import Call
@@ -33,9 +33,14 @@ def calls_of(table: CommandTable, sections: list[Section]) -> list[Call]:
     ]
 
 
-def build_batch(table: CommandTable, sections: list[Section], coordinator: NodeId = NO_NODE) -> Batch:
-    """Build the batch that executes the sections in order. A reply's owner is (coordinator, session id)."""
+def build_batch(
+    table: CommandTable, sections: list[Section], coordinator: NodeId = NO_NODE, first: list[bytes] | None = None
+) -> Batch:
+    """Build the batch that executes the internal write `first`, and then the sections in order. A reply's owner is
+    (coordinator, session id)."""
     batch = Batch()
+    if first:
+        batch.add_write(None, table.lookup_logged(first), first, 0)
     steps: list[TransactionStep] | None = None
     for section in sections:
         database = section.database
@@ -95,7 +100,7 @@ def encode_replies(batch: Batch, sections: list[Section]) -> list[bytes]:
     for run, replies in zip(batch.items, batch.replies, strict=True):
         values += [None, *replies[0], None] if isinstance(run.command, Transaction) else replies
     encoded: list[bytes] = []
-    end = len(values) - sum([len(section.commands) for section in sections])
+    end = len(values) - sum(map(len, map(attrgetter("commands"), sections)))
     for section in sections:
         start, end = end, end + len(section.commands)
         if section.protocol:

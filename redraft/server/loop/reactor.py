@@ -59,7 +59,7 @@ SCHEDULE_NS = 20_000_000
 BUSY_SCHEDULE_NS = 5_000_000
 """Replaces `SCHEDULE_NS` while another task is busy, such as a snapshot that sends one chunk per yield."""
 IDLE_SCHEDULE_NS = 50_000_000
-"""While other tasks are idle, only ticks count toward `SCHEDULE_NS`. This limits a slice, and each wait in it."""
+"""How often to check that the other tasks are still idle. The polling tasks cause a yield every `POLL_GRID_NS`."""
 POLL_GRID_NS = 500_000_000
 """Pauses of at least this length end at the nearest multiple of it, so that polling tasks share one yield."""
 LINK_READS = 16
@@ -230,17 +230,17 @@ class Reactor:
 
     def _run_slice(self, events: list[tuple[int, int]] | None) -> bool:
         """Run ticks until it is time to yield to trio. Returns whether to continue after that without waiting there."""
-        began_ns, worked_ns = time.monotonic_ns(), 0
+        began_ns = time.monotonic_ns()
         while events is not None:
-            woke_ns = time.monotonic_ns()
             self.tick(events)
-            now_ns = time.monotonic_ns()
-            worked_ns += now_ns - woke_ns
             slice_ns = (
                 IDLE_SCHEDULE_NS if self._idle_yields > 1 else BUSY_SCHEDULE_NS if self._busy_tasks else SCHEDULE_NS
             )
-            if self.stopping or worked_ns >= SCHEDULE_NS or now_ns - began_ns >= slice_ns:
-                return worked_ns >= SCHEDULE_NS or (self._idle_yields > 1 and not self._ticker.is_asleep)
+            if self.stopping or time.monotonic_ns() - began_ns >= slice_ns:
+                if self.stopping or self._idle_yields < 2 or not _are_other_tasks_idle():
+                    return not (self._busy_tasks or self._ticker.is_asleep)
+                began_ns = time.monotonic_ns()
+                collect_burst()
             events = self._next_events()
         return False
 

@@ -126,14 +126,22 @@ class Reclaimer:
                 node.storage.log_retention.enforce_byte_limit()
             if (tidy := self._store.take_cleanup_job()) is not None:
                 await trio.to_thread.run_sync(tidy)
-            stores = [self._store.compactions, *(each.image.compactions for each in self._storages.values())]
-            self._used_bytes = sum(each.size_bytes for each in stores)
-            self._disk.rescale(self._used_bytes)
-            if self._disk.share_bytes() < 4 * self._used_bytes or any(each.is_outdated() for each in stores):
-                await trio.to_thread.run_sync(self._update, [*self._storages.values()], self._store.payload_bytes())
-            self._disk.compacting_bytes = max(each.running_bytes for each in stores)
-            self._compaction_bytes = max((each.needed_bytes for each in stores if not each.is_paused), default=0)
+            if not self._disk.has_changed:
+                self._disk.rescale(self._used_bytes)
+            if self._disk.has_changed or self._disk.share_bytes() < 4 * self._used_bytes:
+                await self._review_compactions()
             await self._wait(pause)
+
+    async def _review_compactions(self) -> None:
+        self._disk.has_changed = False
+        stores = [self._store.compactions, *(each.image.compactions for each in self._storages.values())]
+        self._used_bytes = sum(each.size_bytes for each in stores)
+        self._disk.rescale(self._used_bytes)
+        if self._disk.share_bytes() < 4 * self._used_bytes or any(each.is_outdated() for each in stores):
+            await trio.to_thread.run_sync(self._update, [*self._storages.values()], self._store.payload_bytes())
+            self._disk.has_changed = True  # even if the update has failed
+        self._disk.compacting_bytes = max(each.running_bytes for each in stores)
+        self._compaction_bytes = max((each.needed_bytes for each in stores if not each.is_paused), default=0)
 
     def _update(self, storages: list[DiskShardStorage], log_bytes: int) -> None:
         updates: list[Callable[[], None]] = [partial(self._store.update_compactions, log_bytes)]

@@ -51,6 +51,7 @@ class Compactions:
         """Set the options with which a database of this size is opened."""
         self.is_paused = self.is_suspended or size_bytes > self._disk.share_bytes()
         self._applied, self._version, self.size_bytes = self._options(), None, size_bytes
+        self._disk.has_changed = True
         options.set_max_manifest_file_size(self._disk.file_bytes)
         for name, value in self._applied.items():
             getattr(options, f"set_{name}")(value)
@@ -85,11 +86,15 @@ class Compactions:
             room < size_bytes + incoming_bytes and room < self.needed_bytes + self._linked_bytes()
         )
         may_start = is_pending and not self.is_paused and not database.property_int_value("rocksdb.background-errors")
-        self.is_active = bool(is_running or may_start)
+        self.is_active, self._disk.has_changed = bool(is_running or may_start), True
         if (options := self._options()) != self._applied:
             self._applied = {}  # a failed call may have taken effect
             database.set_options({name: str(value).lower() for name, value in options.items()})
             self._applied = options
+
+    def on_closed(self) -> None:
+        """Note that no compaction runs any more."""
+        self.running_bytes, self.is_active, self._disk.has_changed = 0, False, True
 
     def is_outdated(self) -> bool:
         """Whether an update may change anything, even though there is plenty of room."""

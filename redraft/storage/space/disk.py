@@ -42,6 +42,8 @@ class Disk:
         """The space that a running compaction may take. Unlike a flush, it cannot be stopped."""
         self.file_bytes = 0
         """The target size of an SST file. The size of a compaction is proportional to it."""
+        self.has_changed = True
+        """Set when `file_bytes` or the state of a store's compactions changes."""
         self.rescale(used_bytes)
 
     def room_bytes(self) -> int:
@@ -57,7 +59,7 @@ class Disk:
         """Adapt the file size to the space that the stores have or could take, if that has changed much."""
         wanted = min(max((used_bytes + self.share_bytes()) // FILES_PER_DISK, MIN_FILE_BYTES), MAX_FILE_BYTES)
         if not wanted * 2 // 3 <= self.file_bytes <= wanted * 3 // 2:
-            self.file_bytes = wanted
+            self.file_bytes, self.has_changed = wanted, True
 
 
 class WriteMeter:

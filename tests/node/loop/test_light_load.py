@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.node.replica.leadership import STEADY_ENTRIES
+from redraft.raft.leader import BULK_ENTRY_BYTES
 from support.cross_shard import A, B, sharded_fleet, start
 from support.fleet import RAFT_TICK_MS, Fleet
 
@@ -48,8 +49,15 @@ def test_a_steady_write_takes_one_round_trip_per_follower(fleet: Fleet) -> None:
     assert sum(world.node.peers.frames_sent for world in fleet.worlds.values()) - before == 4
 
 
+@pytest.mark.parametrize(("size", "expected"), [(1, [4, 5, 6, 7, 8, 1, 2]), (BULK_ENTRY_BYTES, [1] * 7)])
+def test_followers_apply_small_entries_in_bulk(fleet: Fleet, size: int, expected: list[int]) -> None:
+    for lag in expected:
+        assert run(fleet, 1, f"SET {A} {'x' * size}").replies() == [b"OK"]
+        assert lags(fleet) == [lag, lag]
+
+
 def test_a_heartbeat_delivers_the_last_commit_and_leaves_the_group_idle(fleet: Fleet) -> None:
-    assert lags(fleet) == [1, 1]
+    assert lags(fleet) == [3, 3]
     wait(fleet, RAFT_TICK_MS, ticks=True)
     assert lags(fleet) == [0, 0]
     assert fleet[1].node.shards[0].shard.raft.can_quiesce()
@@ -79,7 +87,7 @@ def test_a_follower_that_uses_entries_applies_them_promptly(fleet: Fleet, lines:
     run(fleet, 2, *lines)
     run(fleet, 1, f"SET {A} 1")
     wait(fleet, 4)
-    assert lags(fleet) == [0, 1]
+    assert lags(fleet) == [0, 4]
 
 
 def test_a_read_that_blocks_while_its_entry_is_in_flight_is_served_promptly(fleet: Fleet) -> None:

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from redraft.ids import GroupId, Term
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState
-from redraft.node.dispatch.forward_request import ForwardedRequest
+from redraft.node.dispatch.forward_request import INTERNAL, ForwardedRequest
 from redraft.node.placement.migration.commit_delay import CommitDelay
 from redraft.node.sessions.internal_sessions import new_internal_session
 from redraft.node.sessions.origin import Origin, SessionKind
@@ -78,7 +78,7 @@ class InternalClient:
 
     def submit(self, argv: list[bytes]) -> None:
         """Submit a command to the shard's leader, forwarding it if necessary."""
-        request = ForwardedRequest(self._session, [argv], is_internal=True, writes=True, packed=pack_large(argv))
+        request = ForwardedRequest(self._session, [argv], INTERNAL, pack_large(argv), writes=True)
         self._shard_ctx.forwarder.forward(request)
         self._shard_ctx.activate()
         self._shard_ctx.forwarder.step()  # send now: the node might otherwise sleep until the next Raft tick

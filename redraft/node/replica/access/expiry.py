@@ -94,16 +94,15 @@ class ActiveExpiry:
 
     def watch(self) -> None:
         """Have the deadlines checked soon: they may have changed, or expiry may have become possible."""
+        keyspace = self._shard.keyspace
         if self._behind and self.is_behind():
             self._continue()
-        elif (due_ns := (self._checked_ms + INTERVAL_MS) * 1_000_000) < self._due_ns:
-            keyspace = self._shard.keyspace
-            if (
-                self._in_flight
-                or keyspace.idempotency_records.size
-                or any(map(any, map(_DEADLINE_COUNTS, keyspace.databases.values())))
-            ):
-                self._set_timer(due_ns)
+        elif (
+            self._in_flight
+            or keyspace.idempotency_records.size
+            or any(map(any, map(_DEADLINE_COUNTS, keyspace.databases.values())))
+        ) and (due_ns := (self._checked_ms + INTERVAL_MS) * 1_000_000) < self._due_ns:
+            self._set_timer(due_ns)
 
     def _set_timer(self, due_ns: int) -> None:
         self._timer.cancel()

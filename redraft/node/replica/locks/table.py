@@ -208,13 +208,13 @@ class LockTable:
 
     def _expiring(self, names: set[DbKey], by_ms: int) -> set[DbKey]:
         """Those of these keys that expire, or have a field that does, by a time."""
-        due = {number: each for number, each in self._shard.keyspace.databases.items() if each.needs_expiry(by_ms)}
-        return {
-            (number, key)
-            for number, key in (names if due else ())
-            if (database := due.get(number)) is not None
-            and min(database.deadlines.get(key, NEVER_MS), database.field_deadlines.firsts.get(key, NEVER_MS)) <= by_ms
-        }
+        found: set[DbKey] = set()
+        for number, database in self._shard.keyspace.databases.items():
+            if database.needs_expiry(by_ms):
+                keys = [key for owner, key in names if owner == number]
+                for times in (database.deadlines, database.field_deadlines.firsts):
+                    found.update([(number, key) for key in times.among(keys) if times.get(key, NEVER_MS) <= by_ms])
+        return found
 
     # Changes.
 
@@ -394,7 +394,7 @@ class LockTable:
             if self._withheld and not request.serves_waiter:
                 request.is_blocked |= self._must_yield(request.transaction_id, keys)
             self.must_poll |= request.is_paused
-            if request.is_blocked or keys.conflicts(self.held()) or keys.conflicts(self.contended):
+            if request.is_blocked or keys.conflicts(self._held) or keys.conflicts(self.contended):
                 request.behind = None  # more batches may be accepted meanwhile
                 return False
         is_free = self._stop_log(request) if keys.is_whole else not self.pending.conflict_with(keys)
@@ -458,7 +458,7 @@ class LockTable:
 
     def _grant(self, request: KeyLock) -> None:
         del self._queue[request]
-        self.held().update(request.keys)
+        self._held.update(request.keys)
         if request.extends is None:
             self.holders[request] = None
         else:

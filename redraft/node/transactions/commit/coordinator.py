@@ -79,11 +79,11 @@ class Coordinator:
     def advance(self) -> None:
         """Continue the attempts for which something has happened."""
         self._follow_slots()
-        self._runnable.update(self.polling)
-        self.polling.clear()
-        monotonic_ns = self._env.node.clock.monotonic_ns
+        if self.polling:
+            self._runnable.update(self.polling)
+            self.polling.clear()
         while self._runnable:
-            runnable, self._runnable = self._runnable, {}
+            runnable, self._runnable, monotonic_ns = self._runnable, {}, self._env.node.clock.monotonic_ns
             for number in runnable:
                 try:
                     if number in self._steps:

@@ -22,29 +22,30 @@ from redraft.shard.entry import with_plan
 from redraft.shard.transaction_entries import commit_call, prepare_call
 
 
-def client_batch(node: NodeServices[ShardContext], sections: list[Section], coordinator: NodeId) -> Batch:
+def client_batch(
+    node: NodeServices[ShardContext], sections: list[Section], coordinator: NodeId, first: list[bytes] | None = None
+) -> Batch:
     """The batch that executes a coordinator's sections and accounts for them."""
     if any(map(attrgetter("is_no_touch"), sections)):
         enable_exemptions(node.touch_exemptions)
-    batch = build_batch(node.table, sections, coordinator)
+    batch = build_batch(node.table, sections, coordinator, first)
     batch.on_executed = partial(node.stats.recorder.record_part, coordinator)
     return batch
 
 
 def commit_batch(node: NodeServices[ShardContext], submit: Submit, coordinator: NodeId) -> Batch:
     """The encoded batch that commits a shard's part."""
-    sections = [Section(0, 0, [commit_call(submit.header)]), *submit.sections]
-    batch = encoded(client_batch(node, sections, coordinator), submit.header.time_ms, submit.seed, submit.level)
-    if submit.request is not None and (plan := plan_sections(batch, sections, submit.request)):
+    first, sections = commit_call(submit.header), submit.sections
+    batch = encoded(client_batch(node, sections, coordinator, first), submit.header.time_ms, submit.seed, submit.level)
+    if submit.request and (plan := plan_sections(batch, [Section(0, 0, [first]), *sections], submit.request)):
         batch.data = with_plan(batch.data, plan)
     return batch
 
 
 def prepare_batch(node: NodeServices[ShardContext], submit: Submit, commit: Batch, keys: KeySet) -> Batch:
     """The encoded batch that stores `commit` and the lock on `keys`."""
-    call, batch = prepare_call(submit.header, commit.data, b"" if keys.is_whole else encode_keys(keys)), Batch()
-    batch.add_write(None, node.table.lookup_logged(call), call, 0)
-    return encoded(batch, submit.header.time_ms)
+    call = prepare_call(submit.header, commit.data, b"" if keys.is_whole else encode_keys(keys))
+    return encoded(build_batch(node.table, [], first=call), submit.header.time_ms)
 
 
 def encoded(batch: Batch, time_ms: int, seed: int = 0, level: int = TRANSACTIONS) -> Batch:
