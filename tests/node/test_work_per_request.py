@@ -10,6 +10,7 @@ from itertools import count
 
 import pytest
 
+from support.fleet import say
 from support.work import balanced_fleet, counting, run
 
 REQUESTS = {
@@ -56,6 +57,7 @@ def work(nodes, shards, request, gap_ms):
     return counts["call"] // requests, counts["opcode"] // requests
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     ("nodes", "shards", "name", "gap_ms", "max_calls", "max_bytecodes"),
     LIMITS,
@@ -68,12 +70,15 @@ def test_a_request_stays_within_its_calls_and_bytecodes(nodes, shards, name, gap
         assert 0.9 * max_bytecodes < bytecodes <= max_bytecodes
 
 
+@pytest.mark.parametrize("options", ["", "maxmemory 1gb maxmemory-policy allkeys-lru min-replicas-to-write 1"])
 @pytest.mark.parametrize("is_quiesced", [False, True])
-def test_shards_without_work_add_almost_nothing_to_a_second(is_quiesced):
+def test_shards_without_work_add_almost_nothing_to_a_second(is_quiesced, options):
     def calls(shards):
         fleet = balanced_fleet(3, shards)
         for world in fleet.worlds.values():
             world.node.timing.quiescence.idle_threshold_ticks = 10 if is_quiesced else 1000
+            if options:
+                assert say(fleet, world.connect(), f"CONFIG SET {options}") == [b"OK"]
         for _ in range(45):
             run(fleet, 50)
         with counting() as counts:

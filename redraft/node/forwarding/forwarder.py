@@ -147,9 +147,7 @@ class Forwarder:
         self._proxy_nodes: dict[Session, NodeId] = {}
         """The node holding each session's proxy. The session may itself be a proxy whose slots have moved."""
         self._schedule = node.scheduler.dispatch.task(self.step)
-        self._schedule_tick = node.scheduler.deferrable_tick.task(
-            self.tick, lambda: self.requests or state.is_leaderless
-        )
+        self._schedule_tick = node.scheduler.deferrable_tick.task(self.tick, self._has_timeouts)
         self._await_leader = state.leadership.refreshed.task(self.step, lambda: self.held)
 
     @property
@@ -161,10 +159,14 @@ class Forwarder:
         """Whether a request has a timeout that `tick` must enforce: it is held, or awaits a former leader's reply."""
         return bool(self.held) or any(request.reply_deadline_ns for request in self.requests.values())
 
+    def _has_timeouts(self) -> bool:
+        """Whether `tick` may have work. A command that is blocked at the leader causes none."""
+        timed = (each.kind not in WAITING_KINDS or each.reply_deadline_ns for each in self.requests.values())
+        return bool(self.held or self._state.is_leaderless or (self.requests and any(timed)))
+
     def forward(self, request: ForwardedRequest) -> None:
         """Queue a request and block its session until the reply. It is sent later in the tick, so it cannot complete
         while the caller is still using the session."""
-        self._schedule_tick()
         session = request.session
         request.deadline_ns = self._node.running.now_ns() + HOLD_MS * 1_000_000
         if request.kind in WAITING_KINDS and request.writes:
@@ -218,6 +220,7 @@ class Forwarder:
 
     def hold(self, request: ForwardedRequest) -> None:
         """Keep a request until `step` can send or execute it."""
+        self._schedule_tick()
         request.to = NO_NODE
         request.round = request.reply_deadline_ns = 0
         self.held[request.session.id] = request
@@ -761,6 +764,7 @@ class Forwarder:
     def on_leader_lost(self, peer: NodeId) -> None:
         """The leader has changed or is unknown. The former leader gets some time to report the outcome of writes, since
         it may itself be waiting for its successor."""
+        self._schedule_tick()
         now_ns = self._node.running.now_ns()
         requests = [each for each in self.requests.values() if each.to == peer]
         for each in requests:
@@ -803,6 +807,7 @@ class Forwarder:
 
     def _on_outcome(self, request: ForwardedRequest, record: Record, index: Index) -> None:
         """Continue with a request that was in doubt."""
+        self._schedule_tick()
         session, now_ns = request.session, self._node.running.now_ns()
         if record.replies is None:
             if index and request.term != self._shard.raft.term and self.is_reachable(request.to):

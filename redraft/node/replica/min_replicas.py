@@ -75,11 +75,14 @@ class MinReplicas:
         self._liveness = node.network.liveness
         self._on_change = on_change
         self._behind_since_ns: dict[_Position, int] = {}
+        self._listed: set[ShardState] = set()
+        self._counted_with: object = None
+        """The responsive peers and metadata version of the last count. Only these matter to an idle shard."""
         self.good_followers: dict[GroupId, int] = {}
         """The count for each shard led here; empty while the option is off."""
         self.refusing: set[GroupId] = set()
         """The shards that have too few."""
-        self._schedule = node.scheduler.deferrable_tick.task(self.refresh, lambda: node.settings.required_followers)
+        self._schedule = node.scheduler.deferrable_tick.task(self._count, lambda: node.settings.required_followers)
         self.hold = MinReplicasHold(node.settings, node.config, node.network.proposals, self.refresh)
         for name in self.hold.options:
             node.settings.on_change(name, self.refresh)
@@ -102,14 +105,28 @@ class MinReplicas:
         )
 
     def refresh(self) -> None:
-        """Count again. Called periodically while a minimum is set, and when leadership, a link or a setting changes."""
-        required = self._node.settings.required_followers
+        """Count all shards again, because leadership, a link or a setting has changed."""
+        self._counted_with = None
+        self._count()
+
+    def _is_responsive(self, peer: NodeId) -> bool:
+        lag_ms, limit_s = self._liveness.silence_ms(peer), self._node.settings.min_replicas_max_lag
+        return lag_ms is not None and self._peers.can_answer(peer) and lag_ms // 1000 <= limit_s
+
+    def _count(self) -> None:
+        node, required = self._node, self._node.settings.required_followers
         if not (required or self.good_followers):
             return
         self._schedule()
         earlier, self._behind_since_ns = self._behind_since_ns, {}
-        led = [each.shard for each in self._node.listed_shards() if required and each.shard.raft.leader is not None]
-        self.good_followers = {shard.group: self._count_good(shard, earlier) for shard in led}
+        peers, shards = {*filter(self._is_responsive, self._peers.links)}, node.ticking.keys() | node.ticked
+        if self._counted_with != (inputs := (peers, node.config.metadata.version, required)):
+            self._counted_with, self.good_followers = inputs, {}
+            shards = self._listed = {*node.listed_shards()}
+        for each in self._listed & shards.union([node.shards[shard_index_of(at[0])] for at in earlier]):
+            self.good_followers.pop(each.shard.group, None)
+            if required and each.shard.raft.leader is not None:
+                self.good_followers[each.shard.group] = self._count_good(each.shard, peers, earlier)
         refusing = {
             group for group, count in self.good_followers.items() if count < required and not self.hold.is_active
         }
@@ -118,16 +135,13 @@ class MinReplicas:
             log.warning("%s", self.warning or "min-replicas-to-write no longer refuses writes at this node")
             self._on_change()
 
-    def _count_good(self, shard: Shard, earlier: dict[_Position, int]) -> int:
+    def _count_good(self, shard: Shard, responsive: set[NodeId], earlier: dict[_Position, int]) -> int:
         raft, now_ns, count = shard.raft, self._node.clock.monotonic_ns(), 0
         assert raft.leader is not None
         for peer, progress in raft.leader.followers.items():
-            lag_ms = self._liveness.silence_ms(peer)
-            if lag_ms is None or not self._peers.can_answer(peer) or progress.state is SNAPSHOT:
-                continue
-            if progress.match < raft.last_index:
-                position = shard.group, raft.term, peer, progress.match
-                since_ns = self._behind_since_ns[position] = earlier.get(position, now_ns)
-                lag_ms = max(lag_ms, (now_ns - since_ns) // 1_000_000)
-            count += lag_ms // 1000 <= self._node.settings.min_replicas_max_lag
+            since_ns, position = now_ns, (shard.group, raft.term, peer, progress.match)
+            if progress.state is not SNAPSHOT and self._peers.can_answer(peer):
+                if progress.match < raft.last_index:
+                    since_ns = self._behind_since_ns[position] = earlier.get(position, now_ns)
+                count += peer in responsive and (now_ns - since_ns) // 10**9 <= self._node.settings.min_replicas_max_lag
         return count

@@ -22,7 +22,7 @@ class EvictionPeers:
     def __init__(self, node: NodeCore[ShardState]) -> None:
         self._node = node
         self._outbox = node.peers
-        self._own = NO_EVICTION
+        self.own = NO_EVICTION
         self._sent: dict[NodeId, EvictionStatus] = {}
         """The status last sent to each peer."""
         self._resend_at_ms = 0
@@ -37,15 +37,15 @@ class EvictionPeers:
     @property
     def is_in_use(self) -> bool:
         """Whether `publish` has a status to withdraw or to expire."""
-        return self._own != NO_EVICTION or bool(self._received_ms)
+        return self.own != NO_EVICTION or bool(self._received_ms)
 
     def publish(self, status: EvictionStatus) -> None:
         """Send this node's status if it has changed or is due, and drop the expired statuses of peers."""
         now_ms = self._node.steady_ms
-        if self.is_supported and (status != NO_EVICTION or self._own != NO_EVICTION):
-            if now_ms >= self._resend_at_ms or _without_progress(status) != _without_progress(self._own):
+        if self.is_supported and (status != NO_EVICTION or self.own != NO_EVICTION):
+            if now_ms >= self._resend_at_ms or _without_progress(status) != _without_progress(self.own):
                 self._sent, self._resend_at_ms = {}, now_ms + RESEND_MS
-            self._own = status
+            self.own = status
             for peer in filter(self._needs_status, self._outbox.linked_to()):
                 self._sent[peer] = status
                 self._outbox.send_eviction(peer, status)
@@ -54,15 +54,15 @@ class EvictionPeers:
 
     def _needs_status(self, peer: NodeId) -> bool:
         """Whether the status has news for a peer. A shard's index and size matter only to its members."""
-        sent, led, shards = self._sent.get(peer), self._own.led, self._node.shards
+        sent, led, shards = self._sent.get(peer), self.own.led, self._node.shards
         return sent is None or any(
             shards[shard_index_of(group)].shard.raft.conf.has(peer) for group, _ in led.items() - sent.led.items()
         )
 
     def on_link_opened(self, peer: NodeId) -> None:
         """Send the status ahead of any log entries, so that a returning peer knows how far behind it is."""
-        if self._own != NO_EVICTION:
-            self._outbox.send_eviction(peer, self._own)
+        if self.own != NO_EVICTION:
+            self._outbox.send_eviction(peer, self.own)
 
     def on_status(self, peer: NodeId, status: EvictionStatus) -> None:
         """Record a peer's status."""
@@ -81,7 +81,7 @@ class EvictionPeers:
         status = self._statuses.get(shard.raft.leader_id, NO_EVICTION)
         return (
             shard.group in status.led
-            and status.is_volatile <= self._own.is_volatile
+            and status.is_volatile <= self.own.is_volatile
             and shard.is_held
             and self._outbox.can_answer(shard.raft.leader_id)
         )
@@ -94,7 +94,7 @@ class EvictionPeers:
 
     def count_predecessors(self) -> int:
         """How many peers have at least this node's excess, and take precedence in evicting it."""
-        own = self._own
+        own = self.own
         return sum(
             status.limit_bytes > 0
             and status.is_volatile <= own.is_volatile

@@ -87,6 +87,7 @@ class NodeEviction:
         """When the peers can be expected to know this node's settings, and this node theirs."""
         self._unavailable_since_ms: dict[int, int] = {}
         self._exceeded_since_ms: int | None = None
+        self._table_version = -1
         self._exceeded_ms = 0
         for name in ("maxmemory", "maxmemory-policy"):
             node.settings.on_change(name, self._on_settings_changed)
@@ -102,7 +103,7 @@ class NodeEviction:
 
     def _forget_backlog(self) -> None:
         """Evict the next excess in time slices: it may come from a whole new replica, not from a tick's writes."""
-        self._backlog_bytes = None
+        self._backlog_bytes, self._table_version = None, -1
 
     def _is_enabled(self) -> bool:
         is_suspended = self._node.loading or self._hold.is_active or self._pause.is_active
@@ -122,23 +123,26 @@ class NodeEviction:
         """Publish this node's status, and evict what had to wait for time to pass."""
         node, status = self._node, NO_EVICTION
         self._hold.recount.tick()
+        table, version = node.config.metadata, self._table_version
+        is_unsettled = version != table.version or table.moves or table.recount_hold  # idle shards may change too
+        self._table_version = table.version
         if self._is_enabled() and len(node.config.metadata.nodes) > 1:
-            held = [each for each in node.shards if each.shard.is_held]
-            led = {
-                each.shard.group: (
-                    int(each.shard.applied.index),
-                    self._memory_quotas[each.shard_index].usage().held_bytes,
-                )
-                for each in held
-                if each.is_ready_leader
-            }
+            own = self._peers.own
+            held, led = {*own.held}, own.led.copy()
+            for each in (
+                node.shards if is_unsettled or own is NO_EVICTION else dict.fromkeys([*node.ticking, *node.ticked])
+            ):
+                shard, quota = each.shard, self._memory_quotas[each.shard_index]
+                (held.add if shard.is_held else held.discard)(shard.group)
+                led.pop(shard.group, None)
+                if each.is_ready_leader and shard.group in held:
+                    led[shard.group] = int(shard.applied.index), quota.usage().held_bytes
             is_volatile = node.settings.maxmemory_policy.startswith("volatile")
-            groups = tuple([each.shard.group for each in held])
-            status = EvictionStatus(node.settings.maxmemory, is_volatile, node.started_us, groups, led)
+            status = EvictionStatus(node.settings.maxmemory, is_volatile, node.started_us, (*sorted(held),), led)
         self._peers.publish(status)
         for index in [index for index in self._unavailable_since_ms if self._peers.can_evict(node.shards[index])]:
             del self._unavailable_since_ms[index]
-        if self._pending or self._exceeded_since_ms is not None or node.settings.maxmemory:
+        if self._pending or self._exceeded_since_ms is not None or (node.settings.maxmemory and is_unsettled):
             self.schedule()
 
     def receive(self, sender: NodeId, messages: list[EvictionMessage]) -> None:
@@ -148,7 +152,8 @@ class NodeEviction:
         for message in messages:
             if isinstance(message, EvictionStatus):
                 self._peers.on_status(sender, message)
-                self.schedule()
+                if self._exceeded_since_ms is not None:
+                    self.schedule()
             elif 0 <= (index := shard_index_of(message.group)) < len(self._evictors):
                 evictor = self._pending[index] = self._evictors[index]
                 if isinstance(message, EvictionReply):
