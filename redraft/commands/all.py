@@ -1,5 +1,6 @@
 """Importing this module registers all data commands in `commands.table.TABLE`."""
 
+# ruff: noqa: F401
 from __future__ import annotations
 
 from redraft.commands import (
@@ -45,49 +46,6 @@ from redraft.commands.growth import declare_growth
 from redraft.commands.json import assignments, reads, updates
 from redraft.commands.table import TABLE
 
-FAMILIES = (
-    bitfields,
-    bits,
-    blocking_pops,
-    bounded_counter,
-    conditional_strings,
-    counters,
-    dump,
-    expiry,
-    geo,
-    geo_search,
-    hash_expiry,
-    hashes,
-    hyperloglog,
-    internal,
-    keys,
-    lcs,
-    lists,
-    objects,
-    placeholders,
-    script_state,
-    search_indexes,
-    sets,
-    slot_moves,
-    sort,
-    sorted_set_algebra,
-    sorted_set_pops,
-    sorted_set_ranges,
-    sorted_sets,
-    store_record,
-    stream_claims,
-    stream_deletion,
-    stream_groups,
-    stream_idempotence,
-    stream_info,
-    streams,
-    strings,
-    transaction_log,
-    assignments,
-    reads,
-    updates,
-)
-
 declare_growth(TABLE)
 
-__all__ = ["FAMILIES", "TABLE"]
+__all__ = ["TABLE"]

@@ -88,10 +88,9 @@ class MigrationComponents:
     """Moves slots between shards."""
 
     def __init__(self, node: NodeServices[ShardContext]) -> None:
-        proposals = node.network.proposals
         self.payload_elision = PayloadElision(node)
-        self.manager = MigrationManager(node, self.payload_elision, proposals)
-        self.slot_recovery = SlotRecovery(node, proposals)
+        self.manager = MigrationManager(node, self.payload_elision)
+        self.slot_recovery = SlotRecovery(node, node.network.proposals)
 
 
 class PlacementComponents:

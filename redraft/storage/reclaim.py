@@ -63,7 +63,7 @@ def _compact(image: Image) -> Steps:
         if not image.compactions.fits():
             return
         database, pin = image.hold()
-        image.compactions.running_bytes = image.compactions.needed_bytes
+        image.compactions.running_bytes, image.disk.has_changed = image.compactions.needed_bytes, True
         with pin:
             database.compact_range(first, last)
         yield

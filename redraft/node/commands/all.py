@@ -1,5 +1,6 @@
 """Importing this module registers every data and session command in `commands.table.TABLE`."""
 
+# ruff: noqa: F401
 from __future__ import annotations
 
 from redraft.commands.all import TABLE
@@ -42,13 +43,4 @@ from redraft.node.commands import (
 )
 from redraft.node.routing.search import aggregate, definitions, index_info, search
 
-COMMAND_MODULES = (
-    client_tracking,
-    acl_changes,
-    acl, changes, client, membership, cluster, cluster_migration, cluster_slots, config, connection, sync, debug,
-    functions, info, command, memory, migrate, moves, slowlog_latency, once, peers, pubsub, replicas, scripting,
-    sentinel, server, transactions, wait, failover, hot_keys, self_test, prepared, gateway,
-    aggregate, cursors, definitions, index_info, search,
-)  # fmt: skip
-
-__all__ = ["COMMAND_MODULES", "TABLE"]
+__all__ = ["TABLE"]

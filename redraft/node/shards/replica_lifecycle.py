@@ -70,7 +70,7 @@ class ReplicaLifecycle:
     def _refresh_routing(self) -> None:
         """Refresh the slot map, which trusts this replica's slots only while it is a group member."""
         before, after = self.ownership, self._shard.keyspace.ownership
-        if after is not None and (before is None or before.slots != after.slots):
+        if after is not None and (before is None or (before.slots, before.epoch) != (after.slots, after.epoch)):
             self.slots_index = self._shard.applied.index
         self.ownership, self.conf = after, self._shard.applied.conf
         self._node.slots_changed.emit()

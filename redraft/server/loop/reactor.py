@@ -59,7 +59,9 @@ SCHEDULE_NS = 20_000_000
 BUSY_SCHEDULE_NS = 5_000_000
 """Replaces `SCHEDULE_NS` while another task is busy, such as a snapshot that sends one chunk per yield."""
 IDLE_SCHEDULE_NS = 50_000_000
-"""How often to check that the other tasks are still idle. The polling tasks cause a yield every `POLL_GRID_NS`."""
+"""How often to check that the other tasks are still idle."""
+MAX_SLICE_NS = 200_000_000
+"""The time between yields even if they are: trio does not count the tasks that it is about to run after this one."""
 POLL_GRID_NS = 500_000_000
 """Pauses of at least this length end at the nearest multiple of it, so that polling tasks share one yield."""
 LINK_READS = 16
@@ -230,16 +232,18 @@ class Reactor:
 
     def _run_slice(self, events: list[tuple[int, int]] | None) -> bool:
         """Run ticks until it is time to yield to trio. Returns whether to continue after that without waiting there."""
-        began_ns = time.monotonic_ns()
+        began_ns = checked_ns = time.monotonic_ns()
         while events is not None:
             self.tick(events)
             slice_ns = (
                 IDLE_SCHEDULE_NS if self._idle_yields > 1 else BUSY_SCHEDULE_NS if self._busy_tasks else SCHEDULE_NS
             )
-            if self.stopping or time.monotonic_ns() - began_ns >= slice_ns:
-                if self.stopping or self._idle_yields < 2 or not _are_other_tasks_idle():
+            if (now_ns := time.monotonic_ns()) - checked_ns >= slice_ns or self.stopping:
+                if self._idle_yields and not _are_other_tasks_idle():
+                    self._idle_yields = 0
+                if self.stopping or self._idle_yields < 2 or now_ns - began_ns >= MAX_SLICE_NS:
                     return not (self._busy_tasks or self._ticker.is_asleep)
-                began_ns = time.monotonic_ns()
+                checked_ns = now_ns
                 collect_burst()
             events = self._next_events()
         return False

@@ -335,6 +335,15 @@ def test_a_transaction_s_own_message_follows_its_gathered_reply(server: Server) 
     assert [each[0] for each in replies[3:]] == [b"OK", b"message"]
 
 
+@pytest.mark.parametrize("line", ["SET b 1", "GET b", "SET a 1", "GET a", "MSET a 1 b 1", "EVAL return(1) 1 b"])
+def test_messages_continue_after_a_transaction_with_a_gathered_reply(server: Server, line: str) -> None:
+    client = server.connect(1)
+    server.say(client, "HELLO 3", "SUBSCRIBE c")
+    assert len(server.say(client, "MULTI", "LASTSAVE", line, "EXEC")) == 4
+    server.say(server.connect(1), "PUBLISH c m")
+    assert [each[0] for each in client.replies()] == [b"message"]
+
+
 def test_a_stale_read_behind_a_gathered_reply_needs_no_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     fleet = Fleet(5, read_consistency="stale")
     fleet.elect()

@@ -23,9 +23,9 @@ from redraft.node.shards.ready_loop import Persist
 from redraft.node.transport.framing import FrameDecoder
 from redraft.server.loop.reactor import (
     BUSY_SCHEDULE_NS,
-    IDLE_SCHEDULE_NS,
     LARGE_CHUNK_BYTES,
     MAX_BACKLOG,
+    MAX_SLICE_NS,
     REPLICATION_WAIT_SECONDS,
     SCHEDULE_NS,
     Reactor,
@@ -582,7 +582,7 @@ async def test_a_node_polls_its_own_epoll_only_while_replicating_with_no_job_sta
     assert exchange.polls == polls
 
 
-@pytest.mark.parametrize(("timeout", "per_yield"), [(math.inf, 1 + IDLE_SCHEDULE_NS // 10_000_000), (REPLY_SECONDS, 0)])
+@pytest.mark.parametrize(("timeout", "per_yield"), [(math.inf, 1 + MAX_SLICE_NS // 10_000_000), (REPLY_SECONDS, 0)])
 async def test_the_loop_awaits_sparse_requests_itself_unless_another_task_has_a_timeout(
     house: House, monkeypatch: pytest.MonkeyPatch, timeout: float, per_yield: int
 ) -> None:
@@ -611,6 +611,29 @@ async def test_the_loop_awaits_sparse_requests_itself_unless_another_task_has_a_
     with trio.move_on_after(timeout):
         await reactor.run()
     assert max(awaited) == per_yield
+
+
+async def test_polling_tasks_keep_running_under_continuous_load(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
+    reactor, now_ns, polls = house.reactor, [0], list[int]()
+
+    def tick(_events: object) -> None:
+        now_ns[0] += 10_000_000
+        reactor._end_pauses(now_ns[0])
+        reactor.stopping = now_ns[0] >= 20_400_000_000
+
+    async def poll() -> None:
+        while True:
+            await reactor.pause(1)
+            polls.append(now_ns[0])
+
+    monkeypatch.setattr("redraft.server.loop.reactor.time", SimpleNamespace(monotonic_ns=lambda: now_ns[0]))
+    monkeypatch.setattr(house.world.node, "wants_tick", lambda: True)
+    monkeypatch.setattr(reactor, "tick", tick)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(poll)
+        await reactor.run()
+        nursery.cancel_scope.cancel()
+    assert [each // 1_000_000_000 for each in polls] == [*range(1, 21)]
 
 
 async def test_time_slices_are_short_while_another_task_is_busy(house: House, monkeypatch: pytest.MonkeyPatch) -> None:

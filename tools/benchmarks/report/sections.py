@@ -38,7 +38,7 @@ SECTIONS = {
     "light-load": Section(
         0.7,
         tables.light_load,
-        ["bench light-load --clusters=3x1 --rates=100 --seconds=10"],
+        ["bench light-load --clusters=3x1 --rates=100 --seconds=10 --etcd"],
         "--seconds=0.2 --settle-seconds=0.1",
     ),
     "mixes": Section(

@@ -17,7 +17,6 @@ from redraft.commands.slot_moves import MORE, pack_slots
 from redraft.ids import GroupId
 from redraft.levels import TRANSACTIONS
 from redraft.node.base.slot_map import shard_index_of
-from redraft.node.peers.metadata_proposals import MetadataProposals
 from redraft.node.placement.migration.commit_delay import CommitDelay
 from redraft.node.placement.migration.internal_client import InternalCommand, Operation, Steps, leads
 from redraft.node.placement.migration.pause_stats import PauseStats
@@ -50,12 +49,9 @@ TICK_BUDGET_MS = 4
 class MigrationManager:
     """Runs the migrations whose source this node leads."""
 
-    def __init__(
-        self, node: NodeServices[ShardContext], payload_elision: PayloadElision, proposals: MetadataProposals
-    ) -> None:
+    def __init__(self, node: NodeServices[ShardContext], payload_elision: PayloadElision) -> None:
         self._node = node
         self._payload_elision = payload_elision
-        self._proposals = proposals
         self._registry = node.registry
         self._slot_map = node.slot_map
         self._operations: dict[int, Operation] = {}
@@ -191,16 +187,7 @@ class MigrationManager:
             if progress is None:
                 progress = self.progress[number] = Progress(node.clock.monotonic_ns(), shard_ctx.clocks.now_ms())
             progress.pause_us = max(progress.pause_us, pause_us)
-            task = MigrationTask(
-                self._node,
-                self._payload_elision,
-                self._proposals,
-                self._slot_map,
-                number,
-                move,
-                progress,
-                self._throttle,
-            )
+            task = MigrationTask(node, self._payload_elision, number, move, progress, self._throttle)
             self._operations[number] = Operation(self._node, self._registry, task.steps(), task.term)
         self._clear()
         self._schedule()

@@ -54,8 +54,7 @@ from redraft.keyspace.key_set import whole_shard
 from redraft.keyspace.ownership import first_attempt
 from redraft.keyspace.usage import KeyspaceUsage
 from redraft.levels import TRANSACTIONS, USAGE_HISTORY
-from redraft.node.base.slot_map import SlotMap, shard_index_of
-from redraft.node.peers.metadata_proposals import MetadataProposals
+from redraft.node.base.slot_map import shard_index_of
 from redraft.node.placement.migration.chunks import InitialCopy, cold_keys, record_chunks
 from redraft.node.placement.migration.internal_client import InternalCommand, OperationFailedError, Steps, Wait, expect
 from redraft.node.placement.migration.paged_copies import NamedKey, PagedCopies
@@ -149,8 +148,6 @@ class MigrationTask:
         self,
         node: NodeServices[ShardContext],
         payload_elision: PayloadElision,
-        proposals: MetadataProposals,
-        slot_map: SlotMap,
         number: int,
         move: SlotMove,
         progress: Progress,
@@ -159,8 +156,6 @@ class MigrationTask:
         self._throttle = throttle
         self._node = node
         self._payload_elision = payload_elision
-        self._proposals = proposals
-        self._slot_map = slot_map
         self._number, self._move, self.progress = number, move, progress
         self._shard_ctx = node.shards[shard_index_of(move.source)]
         self._keyspace = self._shard_ctx.shard.keyspace
@@ -461,7 +456,7 @@ class MigrationTask:
         answer = yield self._chunk_command(b"OWN", *_counts_of(last), sources, *last)
         self._last_key = last[-2] if last else b""
         expect(answer)
-        self._slot_map.completed_moves.add(self._number)
+        self._node.slot_map.completed_moves.add(self._number)
         self._node.slots_changed.emit()
         self.progress.pause_us = max(self.progress.pause_us, (self._node.clock.monotonic_ns() - closed_ns) // 1000)
         yield from self._give()
@@ -479,7 +474,7 @@ class MigrationTask:
         self.progress.phase = "is over"
         progress = self.progress
         stats = progress.keys, progress.size_bytes, progress.pause_us, progress.attempts
-        self._proposals.propose(
+        self._node.network.proposals.propose(
             EndMove(self._number, is_done, *stats, progress.began_ms, self._shard_ctx.clocks.now_ms()), log_failure
         )
 

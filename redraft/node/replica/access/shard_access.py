@@ -115,6 +115,7 @@ class ShardAccess:
                 batch.add_mixed(owner, command, argvs, database, b"")
             else:
                 shard.add_unlogged(owner, command, argvs[0], database)
+                queue_for.release_messages()
         return None
 
     def may_hold_reads(self, database: int) -> bool:
@@ -173,6 +174,7 @@ class ShardAccess:
         batch = shard.batch
         if isinstance(command, Transaction):
             shard.add_transaction(session.reply_segment(batch), command, argvs[0], session.database)
+            session.release_messages()  # the reply has its position now
             for step in command.steps if self._watches.watchers else ():
                 if step.command is not None and step.command.kind is Kind.DATA_WRITE:
                     self._watches.on_batched(step.command, step.argv, step.database, batch)

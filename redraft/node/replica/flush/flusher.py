@@ -71,15 +71,7 @@ NO_ROOM = "no disk space to flush shard {}: free disk space, or delete the large
 
 @dataclass(slots=True)
 class FlushReservation:
-    """A claim on a shard's next flush."""
-
-    token: bytes
-    index: int = 0
-    """The entry at which to flush; 0 until it is known."""
-
-
-class DeferredWriter(RecordWriter):
-    """Lets a flush begin before its file is opened. `target` must be set before the first record.
+    """A claim on a shard's next flush.
 
     A reserved flusher starts no flush of its own. When it learns the index, it freezes the dirty keys at that entry,
     which takes constant time, and writes them when its turn in the flush queue comes. The image then stays at that
@@ -87,6 +79,14 @@ class DeferredWriter(RecordWriter):
 
     This is best effort: a repair, a snapshot or a shutdown overrides it. Whoever uses the image must check its index.
     """
+
+    token: bytes
+    index: int = 0
+    """The entry at which to flush; 0 until it is known."""
+
+
+class DeferredWriter(RecordWriter):
+    """Lets a flush begin before its file is opened. `target` must be set before the first record."""
 
     target: RecordWriter
 
