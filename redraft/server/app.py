@@ -299,7 +299,7 @@ class App(BaseApp):
             self._process.archive = Archive(node, reactor)
             start(self._process.archive.run)
             if http is not None:
-                start_work(partial(http.run, node, reactor, activity))  # keeps time slices short: requests need many
+                start(partial(http.run, node, reactor, activity), stops_server=False)
             announce(reactor.acceptor.listeners)
             sd_notify.notify("READY=1")
 

@@ -95,7 +95,7 @@ class GatewayApp(BaseApp):
 
     async def _serve(self, node: Node, reactor: Reactor, listeners: list[Listener], http: HttpPort | None) -> None:
         async with trio.open_nursery() as nursery:
-            start, start_work = self._start_reactor(nursery, node, reactor)
+            start, _ = self._start_reactor(nursery, node, reactor)
             history = History(node)
             activity = ClusterActivity(node, history)  # also answers for the members' pages
             start(partial(self._housekeep, node, reactor, history))
@@ -106,7 +106,7 @@ class GatewayApp(BaseApp):
                     await reactor.pause(0)
             if node.shutdown_requested is None and self._failure is None:
                 if http is not None:
-                    start_work(partial(http.run, node, reactor, activity))
+                    start(partial(http.run, node, reactor, activity), stops_server=False)
                 reactor.acceptor.listen(listeners)
                 announce(listeners)
                 sd_notify.notify("READY=1")

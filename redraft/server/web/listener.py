@@ -92,7 +92,7 @@ class HttpPort:
         while True:
             try:
                 with closing(ConnectionPool(node, reactor.acceptor)) as pool:
-                    await self._run(NodeView(node, reactor, pool, activity))
+                    await self._run(reactor, NodeView(node, reactor, pool, activity))
             except* Exception:  # noqa: BLE001 - no fault here may end the node
                 _log_exception("the HTTP server failed and is restarting")
             await trio.sleep(RETRY_SECONDS)
@@ -118,13 +118,13 @@ class HttpPort:
             self._fallback.stop()
             self._fallback = None
 
-    async def _run(self, view: NodeView) -> None:
+    async def _run(self, reactor: Reactor, view: NodeView) -> None:
         application = ASGIWrapper(partial(_with_timeout, new_application(view)))
         async with trio.open_nursery() as nursery:
             try:
                 async with trio.open_nursery() as accepting:
                     for listener in self._listeners:
-                        accepting.start_soon(self._accept, nursery, listener, application)
+                        accepting.start_soon(self._accept, reactor, nursery, listener, application)
             finally:
                 # Some hypercorn tasks cannot be cancelled, but end when their socket closes.
                 for stream in self.connections:
@@ -135,7 +135,7 @@ class HttpPort:
         """The bound port number."""
         return int(self._listeners[0].socket.getsockname()[1])
 
-    async def _accept(self, nursery: trio.Nursery, listener: Listener, application: Any) -> None:
+    async def _accept(self, reactor: Reactor, nursery: trio.Nursery, listener: Listener, application: Any) -> None:
         sock = trio.socket.from_stdlib_socket(listener.socket)
         while True:
             try:
@@ -148,7 +148,8 @@ class HttpPort:
                 self._evict_connection()
             stream = Stream(trio.SocketStream(accepted), self._read_lock)
             self.connections[stream] = None
-            nursery.start_soon(self._serve, stream, listener.tls, application)
+            # A request needs many time slices, so they are short while a connection is open.
+            nursery.start_soon(reactor.track_busy_task(partial(self._serve, stream, listener.tls, application)))
 
     def _evict_connection(self) -> None:
         """Evict the oldest idle connection, or the oldest one if all are active."""
