@@ -572,7 +572,7 @@ class Reactor:
             if is_peer or session.monitor or session.subscriptions is not None:
                 continue
             if session.blocked is not None or session.has_pending_replies() or connection in self._paused:
-                connection.last_served_ms = now_ms
+                connection.last_served_ms = now_ms + POLL_GRID_NS // 1_000_000  # it may wait until the next call
             elif now_ms - max(session.last_active_ms, connection.last_served_ms) > timeout_ms:
                 self.close(connection)
 

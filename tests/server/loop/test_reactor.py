@@ -844,7 +844,10 @@ async def test_waiting_for_a_reply_is_not_idle_time(
     assert await read(client, len(reply)) == reply
     house.reactor.close_idle()
     assert not session.closed
-    session.transport.last_served_ms -= 6000
+    session.transport.last_served_ms -= 5200  # its wait may have ended just before the last check
+    house.reactor.close_idle()
+    assert not session.closed
+    session.transport.last_served_ms -= 800
     house.reactor.close_idle()
     assert session.closed
 
