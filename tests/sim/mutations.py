@@ -91,8 +91,8 @@ MUTATIONS = (
         ("raft/leader.py", "return self._log.stable", "return self._log.last_index"),
     )),
     Mutation("ack-before-fsync", "acknowledgements are sent before the fsync", (
-        ("raft/member.py", "messages, self._messages = self._messages, []",
-         "messages, self._messages = [], (urgent.extend(self._messages) or [])"),
+        ("raft/member.py", "ready.messages, self._messages = self._messages, []",
+         "ready.urgent, self._messages = [*ready.urgent, *self._messages], []"),
     )),
     Mutation("commit-beyond-the-match", "a heartbeat commits entries that the follower may not have", (
         ("raft/leader.py", "commit = Index(min(progress.match, self._log.applying))", "commit = self._log.applying"),

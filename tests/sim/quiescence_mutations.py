@@ -34,7 +34,7 @@ QUIESCENCE_MUTATIONS = (
     ), only="halves", profiles="light idle"),
     Mutation("coalesced-without-reply", "a parked leader renews its lease although no follower answers", (
         ("node/loop/coalesced_heartbeats.py", "self._on_reply(peer, {})", "self._acknowledged = self._sent"),
-    ), shards=4, profiles="light idle"),
+    ), scenario="parked-leader"),
     Mutation("parked-with-input", "input does not unpark a member", (
         ("node/loop/coalesced_heartbeats.py", "True, partial(self._unpark, group)", "True, raft.on_input"),
     ), shards=4, profiles="light idle"),

@@ -8,6 +8,7 @@ from redraft.error_codes import NO_LEADER
 from redraft.keyspace.cache.value_cache import ValueCache
 from redraft.node.base.wait_limit import wait_limit_ms
 from redraft.node.loop.write_stall import MAX_REPORT_MS, MAX_RESERVED_MS
+from redraft.node.replica.flush.flush_pacer import MAX_REST_MS
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.processes import ReplyError
 from support.shards import ShardedWorld, fleet_of_two_shards, run_with_jobs
@@ -68,6 +69,16 @@ def test_the_end_of_a_stall_does_not_end_client_pause() -> None:
     assert writer.replies() == []
     world.advance(1000)
     assert writer.pipeline() == [b"OK"]
+
+
+def test_a_flush_that_met_a_hung_disk_does_not_postpone_the_next_ones_for_long() -> None:
+    world = World(value_cache_size=1)
+    world.node.shards[0].flusher.last_duration_ms = 600_000
+    for key in "abc":
+        world.connect()("SET", key, VALUE)
+        world.clock.ns += MAX_REST_MS * 1_000_000
+        world.finish()
+        assert resident_bytes(world) == 0
 
 
 def test_writes_fail_once_a_stall_exceeds_the_wait_limit() -> None:

@@ -40,6 +40,7 @@ SCENARIOS = {
         Scenario(failover.killed_leader, (0, 1, 3)),
         Scenario(failover.served_pop, (0,)),
         Scenario(failover.absent_leader, (0, 1, 3)),
+        Scenario(failover.parked_leader, (0, 3)),
         Scenario(failover.long_pause, (0, 3)),
         Scenario(failover.reset_links, (0, 1, 3)),
         Scenario(failover.moving_keys, (0, 1, 3)),

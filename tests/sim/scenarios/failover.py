@@ -6,11 +6,12 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
+from redraft.ids import GroupId
 from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.slots import key_slot
 from sim.events import MS
 from sim.invariants import require
-from sim.scenarios.driver import COORDINATOR, NODES, RECOVERY_NS, SHARDS, Driver, Request, expect
+from sim.scenarios.driver import COORDINATOR, NODES, RECOVERY_NS, SHARDS, TIMEOUT_NS, Driver, Request, expect
 from sim.scripted_client import Command
 from sim.transaction_round import in_multi
 
@@ -205,6 +206,26 @@ def absent_leader(driver: Driver) -> None:
         driver.cluster.clear_faults()
 
     _play(driver, fault, spares_victim=True)
+
+
+def parked_leader(driver: Driver) -> None:
+    """The leader of a shard that has only coalesced heartbeats is partitioned. It is replaced in the usual time, and
+    serves no stale read."""
+    cluster, old, (key,) = driver.cluster, driver.machines[2], driver.keys(2)
+    for machine in cluster.up():
+        machine.node.timing.quiescence.idle_threshold_ticks = 1000
+    driver.call(2, "SET", key, 1)
+    cluster.run_until(lambda: old.shard_ctx(GroupId(2)).shard.raft.is_parked, RECOVERY_NS, "an idle shard never parks")
+    driver.run(driver.random.randrange(1000))
+    others = [node for node in NODES if node != 2]
+    driver.block([2], others)
+    driver.block(others, [2])
+    cluster.run_until(lambda: cluster.leader(GroupId(2)) not in (old, None), 2 * TIMEOUT_NS, "nobody takes over")
+    driver.call(1, "SET", key, 2)
+    read = driver.send(2, ("GET", key))
+    driver.run(100)
+    cluster.clear_faults()
+    expect(read.result(), b"2", "a read at the former leader")
 
 
 def long_pause(driver: Driver) -> None:

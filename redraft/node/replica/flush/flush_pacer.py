@@ -35,6 +35,8 @@ EXTRA_SLICES = 4
 """Additional time slices per tick for a flush that lags."""
 REST_FACTOR, MIN_REST_FACTOR, REST_MS = 50, 4, 1000
 """Small flushes are `REST_FACTOR` times their duration apart, up to `REST_MS`, but at least `MIN_REST_FACTOR` times."""
+MAX_REST_MS = 10_000
+"""Limits that interval, since the last flush may have waited for a hung disk."""
 
 
 class FlushPacer:
@@ -114,7 +116,7 @@ class FlushPacer:
             flusher.request_unless_running()
         took_ms = sum([flusher.last_duration_ms for flusher in flushers])
         rest_ms = max(MIN_REST_FACTOR * took_ms, min(REST_FACTOR * took_ms, REST_MS))
-        self._rest_until_ms = self._clock.monotonic_ns() // 1_000_000 + rest_ms
+        self._rest_until_ms = self._clock.monotonic_ns() // 1_000_000 + min(rest_ms, MAX_REST_MS)
 
     def flush_during_replay(self) -> bool:
         """If the replay at startup is paused, flush in this thread and unload the surplus. Returns whether the replay
