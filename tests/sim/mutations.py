@@ -281,7 +281,7 @@ MUTATIONS = (
     )),
     Mutation("reads-by-an-old-look-at-the-lease", "the lease is not rechecked during a long tick", (
         ("node/replica/leadership.py", "        if now_ns >= self.lease_until_ns:\n            self.refresh()\n", ""),
-    ), only="late_read"),
+    ), scenario="parked-leader"),
     Mutation("backlog-by-the-index", "a read index also covers commands that arrived after it was requested", (
         ("node/forwarding/forwarder.py", "self._dispatcher.route(session, commands, None, permit)",
          "self._dispatcher.route(session, commands + later, None, permit)\n        later = []"),

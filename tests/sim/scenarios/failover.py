@@ -209,8 +209,8 @@ def absent_leader(driver: Driver) -> None:
 
 
 def parked_leader(driver: Driver) -> None:
-    """The leader of a shard that has only coalesced heartbeats is partitioned. It is replaced in the usual time, and
-    serves no stale read."""
+    """The leader of a shard that has only coalesced heartbeats is partitioned, and perhaps paused. It is replaced in
+    the usual time, and serves no stale read."""
     cluster, old, (key,) = driver.cluster, driver.machines[2], driver.keys(2)
     for machine in cluster.up():
         machine.node.timing.quiescence.idle_threshold_ticks = 1000
@@ -220,9 +220,14 @@ def parked_leader(driver: Driver) -> None:
     others = [node for node in NODES if node != 2]
     driver.block([2], others)
     driver.block(others, [2])
+    if is_paused := driver.random.random() < 0.5:
+        old.pause()
     cluster.run_until(lambda: cluster.leader(GroupId(2)) not in (old, None), 2 * TIMEOUT_NS, "nobody takes over")
     driver.call(1, "SET", key, 2)
     read = driver.send(2, ("GET", key))
+    if is_paused:
+        driver.run(20)
+        old.resume()
     driver.run(100)
     cluster.clear_faults()
     expect(read.result(), b"2", "a read at the former leader")
