@@ -23,7 +23,7 @@ from redraft.node.base.state import ShutdownRequest
 from redraft.node.node import Node
 from redraft.node.status.history import History
 from redraft.resp import doubles
-from redraft.server.loop.reactor import Reactor
+from redraft.server.loop.reactor import POLL_GRID_NS, Reactor
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.connection import Listener
 from redraft.server.net.listeners import announce, bind_listeners, own_address
@@ -39,7 +39,7 @@ log = logging.getLogger("redraft.server")
 
 Handler = Callable[[int, FrameType | None], object]
 """A signal handler."""
-HOUSEKEEPING_SECONDS = 0.5
+HOUSEKEEPING_SECONDS = POLL_GRID_NS / 1e9
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 """Signals that trigger a graceful shutdown."""
 LISTENER_OPTIONS = {

@@ -77,7 +77,7 @@ class MinReplicas:
         self._behind_since_ns: dict[_Position, int] = {}
         self._listed: set[ShardState] = set()
         self._counted_with: object = None
-        """The responsive peers and metadata version of the last count. Only these matter to an idle shard."""
+        """The responsive peers, metadata version and setting of the last count. Only these matter to an idle shard."""
         self.good_followers: dict[GroupId, int] = {}
         """The count for each shard led here; empty while the option is off."""
         self.refusing: set[GroupId] = set()

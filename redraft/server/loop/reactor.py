@@ -55,7 +55,7 @@ RECEIVE_LARGE_BYTES = 1024 * 1024
 """Read size after a read fills the small buffer, which suggests a large value."""
 EVENTS_PER_TICK = 1024
 SCHEDULE_NS = 20_000_000
-"""Maximum time between yields to trio. A yield costs about one tick, even if the other tasks are idle."""
+"""The time between yields to trio, unless the other tasks are idle. A yield costs about one tick."""
 BUSY_SCHEDULE_NS = 5_000_000
 """Replaces `SCHEDULE_NS` while another task is busy, such as a snapshot that sends one chunk per yield."""
 IDLE_SCHEDULE_NS = 50_000_000

@@ -305,6 +305,19 @@ def test_wait_follows_a_write_into_the_shard_that_it_has_moved_to():
     assert client.replies() == [b"OK", 1]
 
 
+def test_wait_follows_a_write_whose_slot_has_left_and_returned():
+    fleet = fleet_of_two_shards()
+    client = start(fleet, "SET a 1")
+    fleet.pass_time(500)
+    fleet.kill(3)  # it has the write, but not the copy that the shard now holds
+    for shard in (1, 2):
+        fleet[1].node.network.proposals.propose(MoveSlots(((15000, 16383),), shard), lambda _: None)
+        finish_moves(fleet)
+    client.ask("WAIT 2 100")
+    fleet.pass_time(500)
+    assert client.replies() == [b"OK", 1]
+
+
 def test_wait_is_held_until_its_node_has_created_all_shards():
     fleet, clients = Fleet(world=OneShardWorld, auto_rebalance=False), []
     fleet.elect()

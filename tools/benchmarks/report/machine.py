@@ -18,7 +18,7 @@ from redraft import __version__
 from redraft.storage.log_store import measure_fsync_us
 from support.releases import find_server
 
-SERVERS = {BASELINE: "Redis", "redis8": "Redis", "kvrocks": "Kvrocks"}
+SERVERS = {BASELINE: "Redis", "redis8": "Redis", "kvrocks": "Kvrocks", "etcd": "etcd"}
 
 
 def _output(*command: str) -> str:

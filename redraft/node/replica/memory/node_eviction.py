@@ -88,10 +88,11 @@ class NodeEviction:
         self._unavailable_since_ms: dict[int, int] = {}
         self._exceeded_since_ms: int | None = None
         self._table_version = -1
+        """The metadata version at which a tick last looked at all shards; -1 if the next one must."""
         self._exceeded_ms = 0
         for name in ("maxmemory", "maxmemory-policy"):
             node.settings.on_change(name, self._on_settings_changed)
-        node.slots_changed.subscribe(self._forget_backlog, self._schedule_tick)
+        node.slots_changed.subscribe(self._reset_measurements, self._schedule_tick)
 
     def _needs_ticks(self) -> bool:
         settings = self._node.settings
@@ -101,8 +102,9 @@ class NodeEviction:
     def _reset_budget(self) -> None:
         self._growth_budget_ns = GROWTH_BUDGET_NS
 
-    def _forget_backlog(self) -> None:
-        """Evict the next excess in time slices: it may come from a whole new replica, not from a tick's writes."""
+    def _reset_measurements(self) -> None:
+        """Evict the next excess in time slices: it may come from a whole new replica, not from a tick's writes. The
+        next tick looks at all shards."""
         self._backlog_bytes, self._table_version = None, -1
 
     def _is_enabled(self) -> bool:
@@ -125,7 +127,7 @@ class NodeEviction:
         self._hold.recount.tick()
         table, version = node.config.metadata, self._table_version
         is_unsettled = version != table.version or table.moves or table.recount_hold  # idle shards may change too
-        self._table_version = table.version
+        self._table_version = -1 if node.loading else table.version
         if self._is_enabled() and len(node.config.metadata.nodes) > 1:
             own = self._peers.own
             held, led = {*own.held}, own.led.copy()
