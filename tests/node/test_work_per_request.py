@@ -10,6 +10,8 @@ from itertools import count
 
 import pytest
 
+from redraft.common.activity import INTERVAL_SECONDS
+from redraft.node.status.history import History
 from support.fleet import say
 from support.work import balanced_fleet, counting, run
 
@@ -88,3 +90,28 @@ def test_shards_without_work_add_almost_nothing_to_a_second(is_quiesced, options
         return counts["call"]
 
     assert calls(24) < 1.05 * calls(6)
+
+
+@pytest.mark.parametrize("is_quiesced", [False, True])
+def test_tracking_and_history_do_not_visit_shards_without_work(is_quiesced):
+    def bytecodes(shards):
+        fleet = balanced_fleet(3, shards)
+        histories = [History(world.node) for world in fleet.worlds.values()]
+        for world in fleet.worlds.values():
+            world.node.timing.quiescence.idle_threshold_ticks = 10 if is_quiesced else 10_000
+        assert say(fleet, fleet[2].connect(), "HELLO 3", "CLIENT TRACKING ON")[1] == b"OK"
+
+        def pass_interval():
+            for _ in range(INTERVAL_SECONDS * 20):
+                run(fleet, 50)
+            for history in histories:
+                history.tick()
+
+        pass_interval()
+        pass_interval()
+        with counting(("node/tracking/", "node/pubsub/", "node/status/", "node/stats/")) as counts:
+            pass_interval()
+        assert [len(history.after(0)) for history in histories] == [3, 3, 3]
+        return counts["opcode"]
+
+    assert bytecodes(24) < 1.01 * bytecodes(6)

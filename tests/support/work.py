@@ -52,13 +52,13 @@ def _is_due(fleet: Fleet, node: int) -> bool:
 
 
 @contextmanager
-def counting():
-    """Yield a counter of the trace events "call" and "opcode" in redraft's source."""
-    counts, before = Counter(), sys.gettrace()
+def counting(packages: tuple[str, ...] = ("",)):
+    """Yield a counter of the trace events "call" and "opcode" in redraft's source, or in some of its packages."""
+    counts, before, prefixes = Counter(), sys.gettrace(), tuple(f"{SOURCE}/{each}" for each in packages)
 
     def count(frame, event, _):
         if event == "call":
-            if not frame.f_code.co_filename.startswith(SOURCE):
+            if not frame.f_code.co_filename.startswith(prefixes):
                 return None
             frame.f_trace, frame.f_trace_opcodes, frame.f_trace_lines = count, True, False
         counts[event] += 1

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from itertools import takewhile
 from random import Random
 from typing import Generic, NamedTuple, TypeVar
 
@@ -109,6 +110,8 @@ class NodeState(Generic[S_co]):
         """The shards that are not quiesced, after the first, whose clock every frame carries."""
         self.ticking: dict[S_co, None] = {}
         """Those among them that have periodic work: all but the parked ones (`node.loop.coalesced_heartbeats`)."""
+        self._stopped_at: dict[S_co, int] = {}
+        """The Raft tick in which each shard last left `ticking`, in that order."""
         self.ticked: Sequence[S_co] = ()
         """Those whose periodic work ran in the last Raft tick."""
         self.raft_ticks = 0
@@ -148,6 +151,17 @@ class NodeState(Generic[S_co]):
     def listed_shards(self) -> list[S_co]:
         """Return the shards that clients and operators see, which are those not retired. Never empty."""
         return [each for each in self.shards if each.shard_index not in self.retired] if self.retired else self.shards
+
+    def stop_ticking(self, index: int) -> None:
+        """Remove a parked or quiesced shard from `ticking`."""
+        del self.ticking[state := self.shards[index]]
+        self._stopped_at.pop(state, None)
+        self._stopped_at[state] = self.raft_ticks
+
+    def ticking_since(self, raft_tick: int) -> list[S_co]:
+        """Return the shards whose Raft state may have changed since a Raft tick."""
+        stopped = takewhile(lambda item: item[1] >= raft_tick, reversed(self._stopped_at.items()))
+        return [*(self.ticking | dict(stopped))]
 
     def redis_version(self) -> RedisVersion:
         """Return the Redis version to report."""

@@ -124,7 +124,7 @@ class Quiescence:
         threshold_ticks, count = self._threshold_ticks(), len(node.ticking)
         for shard_ctx in [*node.ticking][1:]:
             if self._try_quiesce(shard_ctx, threshold_ticks):
-                del node.ticking[shard_ctx]
+                node.stop_ticking(shard_ctx.shard_index)
         if len(node.ticking) < count:
             node.awake = [each for each in node.awake if not (each.shard_index and each.is_quiesced)]
         self._try_quiesce_first()
@@ -144,7 +144,7 @@ class Quiescence:
     def stop_ticking(self, shard_ctx: ShardContext) -> None:
         """Ignore a parked shard until it may be able to quiesce. Its leader then also adjusts the shard's clock."""
         node, raft, threshold_ticks = self._node, shard_ctx.shard.raft, self._threshold_ticks()
-        del node.ticking[shard_ctx]
+        node.stop_ticking(shard_ctx.shard_index)
         if (review := self._review_of.pop(shard_ctx, None)) is not None:
             review.cancel()
         if raft.conf.is_unknown or raft.leader is not None:

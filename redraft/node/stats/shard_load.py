@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections import deque
+from operator import attrgetter
 
 from redraft.node.base.state import NodeState, ShardState
 
 INTERVAL_MS = 2000
 SAMPLES = 3
 """A rate covers the time since the oldest sample: four to six seconds."""
+
+_COMMANDS = attrgetter("shard.executor.commands")
 
 
 class ShardLoad:
@@ -23,7 +26,7 @@ class ShardLoad:
         self._node.scheduler.deferrable_timers.at((self._node.steady_ms + INTERVAL_MS) * 1_000_000, self._sample)
 
     def _sample(self) -> None:
-        self._samples.append((self._node.steady_ms, [each.shard.executor.commands for each in self._node.shards]))
+        self._samples.append((self._node.steady_ms, [*map(_COMMANDS, self._node.shards)]))
         self._set_timer()
 
     def commands_per_second(self, state: ShardState) -> float:

@@ -19,8 +19,7 @@ from redraft.node.node import Node
 from redraft.node.sessions.client_info import is_redis_client
 from redraft.node.stats.command_stats import called
 from redraft.node.stats.slowlog import MIN_BYTES
-from redraft.node.status import replication
-from redraft.node.status.members import member_statuses
+from redraft.node.status.members import peer_lags
 
 Buckets = dict[int, int]
 """A sparse histogram: the key b counts durations in [2**(b-1), 2**b)."""
@@ -72,6 +71,9 @@ class History:
         """Encoded and padded, because long-lived small objects would keep the memory of deleted keys allocated."""
         self._interval = interval_at(cluster_time_ms(node))
         self._counters = self._read_counters()
+        self._lags: dict[int, int] = {}
+        """The highest lag of any replica, by shard index, as of the Raft tick `_sampled_at`."""
+        self._sampled_at = 0
         node.stats.recorder.was_reset.subscribe(self._on_reset)
 
     def tick(self) -> None:
@@ -92,7 +94,6 @@ class History:
         node, before = self._node, self._counters
         now = self._counters = self._read_counters()
         seconds = max(1.0, (now.time_ns - before.time_ns) / 1e9)
-        lags = [member.lag or 0 for member in member_statuses(node)]
         return Sample(
             interval,
             (now.commands - before.commands) / seconds,
@@ -100,10 +101,21 @@ class History:
             now.fsync_us - before.fsync_us,
             now.tick_us - before.tick_us,
             node.process.rss_bytes(),
-            max([replication.lag_entries(node), *lags]),
+            self._max_lag(),
             sum(map(is_redis_client, node.registry.clients.values())),
             {kind: each - before.requests[kind] for kind, each in now.requests.items()},
         )
+
+    def _max_lag(self) -> int:
+        node = self._node
+        for each in node.ticking_since(self._sampled_at):
+            peers = [lag for peer, lag in peer_lags(node, [each]).items() if not node.network.members.is_removed(peer)]
+            self._lags[each.shard_index] = max([each.reads.lag_entries() if each.shard.is_held else 0, *peers])
+        self._sampled_at = node.raft_ticks
+        raft = node.network.members.status_group()[1]
+        followers = () if raft.leader is None else raft.leader.followers.values()
+        lags = [raft.last_index - each.match for each in followers if each.match]
+        return max([0, *lags, *map(self._lags.__getitem__, self._lags.keys() - node.retired)])
 
     def _read_counters(self) -> _Counters:
         node = self._node

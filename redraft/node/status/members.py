@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from redraft.cluster.reports import MemberStatus
 from redraft.ids import NodeId
+from redraft.node.base.state import ShardState
 from redraft.node.node import Node
 from redraft.shard.shard import Shard
 
@@ -12,7 +15,7 @@ def member_statuses(local: Node) -> list[MemberStatus]:
     """The status of each member, in the order of their ids."""
     group, raft = local.network.members.status_group()
     leader = raft.leader
-    shard_lags = _shard_lags(local)
+    shard_lags = peer_lags(local, local.listed_shards())
     found = []
     for node in sorted({*raft.conf.members(), *local.config.metadata.nodes}):
         if node in raft.conf.learners and local.network.members.is_removed(node):
@@ -62,10 +65,10 @@ def peer_positions(local: Node, shard: Shard) -> dict[NodeId, int]:
     }
 
 
-def _shard_lags(local: Node) -> dict[NodeId, int]:
-    """Return each peer's highest lag over the shards for which this node can tell."""
+def peer_lags(local: Node, shards: Iterable[ShardState]) -> dict[NodeId, int]:
+    """Return each peer's highest lag over those of `shards` for which this node can tell."""
     lags: dict[NodeId, int] = {}
-    for shard_ctx in local.listed_shards():
+    for shard_ctx in shards:
         raft = shard_ctx.shard.raft
         end = raft.commit_index if raft.leader is None else raft.last_index
         for peer, position in peer_positions(local, shard_ctx.shard).items():

@@ -147,8 +147,8 @@ class TrackingService:
         self._schedule_tick()
         self._freshness.poll()
         destinations = [shard_index_of(move.to) for move in self._node.config.metadata.moves.values()]
-        shards = [*self._node.slot_map.all_shards(), *destinations, *self._former_owners]
-        if lagging := set(filter(self._freshness.is_lagging, shards)):
+        shards = {*self._node.slot_map.all_shards(), *destinations, *self._former_owners}
+        if lagging := self._freshness.lagging(shards):
             self._invalidate_shards(lagging)
         for shard_index, moved_ns in list(self._former_owners.items()):
             if shard_index in lagging or self._freshness.is_complete_after(shard_index, moved_ns):
@@ -253,6 +253,7 @@ class TrackingService:
         self.table.check(self.clients.values())
         self._invalidator.check()
         self.barrier.check()
+        self._freshness.check()
         for session, client in self.clients.items():
             assert session.tracking is client.mode
             assert session.close_after_reply or 0 <= client.waiting <= len(session.backlog)

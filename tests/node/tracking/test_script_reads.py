@@ -94,7 +94,7 @@ def test_a_recovered_reply_is_invalidated_although_no_link_broke(form: str, is_s
     own = max(fleet.worlds.keys() - {leader})
     client = tracking_client(fleet, node=own)
     fleet.cuts.add((leader, own))
-    with mock.patch.object(Freshness, "is_lagging", return_value=False):
+    with mock.patch.object(Freshness, "lagging", return_value=set()):
         say(fleet, client, *form.format("EVAL return{redis.call('INCR','a'),redis.call('GET','{a}b')} 1 a").split(";"))
         assert say(fleet, fleet[leader].connect(), "GET a") == [b"1"]
         fleet.down.add(leader)

@@ -127,7 +127,7 @@ class NodeEviction:
         self._hold.recount.tick()
         table, version = node.config.metadata, self._table_version
         is_unsettled = version != table.version or table.moves or table.recount_hold  # idle shards may change too
-        self._table_version = -1 if node.loading else table.version
+        self._table_version = table.version
         if self._is_enabled() and len(node.config.metadata.nodes) > 1:
             own = self._peers.own
             held, led = {*own.held}, own.led.copy()

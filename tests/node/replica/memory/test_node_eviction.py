@@ -8,6 +8,7 @@ from unittest import mock
 import pytest
 
 from redraft.keyspace.cold.store import ColdStore
+from redraft.node.lifecycle import begin_to_serve
 from redraft.node.replica.memory.eviction_peers import EvictionPeers
 from redraft.node.replica.memory.node_eviction import NodeEviction
 from redraft.slots import key_slot
@@ -257,3 +258,26 @@ def test_keys_unused_since_a_restart_go_before_newer_keys() -> None:
     world.advance(1000)
     client(f"CONFIG SET maxmemory {world.node.shards[0].memory_quota.used_bytes()[0] * 6 // 10}")
     assert len(client(f"KEYS {TAGS[0]}*")) == 20
+
+
+@pytest.mark.parametrize("is_set_while_loading", [False, True])
+def test_a_node_that_loads_more_than_its_limit_evicts_without_a_request(is_set_while_loading: bool) -> None:
+    world = FourShardWorld(maxmemory_policy="allkeys-lru")
+    world.connect().pipeline(*sets(1, 20), *sets(2, 20))
+    world.node.flush()
+    world.finish()
+    limit = world.node.shards[0].memory_quota.used_bytes()[0] // 2
+
+    def load(node, persist) -> None:
+        if is_set_while_loading:
+            world.settings.set_many([(b"maxmemory", b"%d" % limit)])
+        begin_to_serve(node, persist)
+
+    world.settings.maxmemory = 0 if is_set_while_loading else limit
+    with mock.patch("support.world.begin_to_serve", load):
+        world.restart()
+    for _ in range(3):
+        world.advance(RAFT_TICK_MS)
+        world.node.raft_tick()
+        world.settle()
+    assert 0.9 * limit < world.node.shards[0].memory_quota.used_bytes()[0] <= limit
