@@ -385,7 +385,7 @@ class Invariants:
         if (
             leader.term == raft.term
             and leader.conf.has(machine.id)
-            and not leading.node.timing.quiescence.is_absent(machine.id)
+            and machine.id in leading.node.timing.quiescence.present
         ):
             ends = [(each.commit_index, each.last_index) for each in (raft, leader)]
             require(

@@ -111,7 +111,7 @@ class Quiescence:
         self._heard_at: dict[NodeId, int] = {}
         """The tick of the last input from each peer; backdated to shorten its timeout."""
         self._silent: set[NodeId] = set()
-        self._present: set[NodeId] = set()
+        self.present: set[NodeId] = set()
         """Peers that have sent a frame since they last fell silent or lost a link."""
         node.gateway_left.subscribe(self._forget)
 
@@ -323,8 +323,8 @@ class Quiescence:
     def on_frame(self, peer: NodeId) -> None:
         """Record a frame from a peer. If it was absent, wake the locally led groups that include it."""
         self._heard_at[peer] = self._node.raft_ticks
-        if peer not in self._present:
-            self._present.add(peer)
+        if peer not in self.present:
+            self.present.add(peer)
             self._silent.discard(peer)
             self._wake_leaders_of(peer)
 
@@ -376,17 +376,13 @@ class Quiescence:
         ping_ticks = PING_INTERVAL_MS // self._node.settings.heartbeat_interval
         return max(self._election_ticks(), 2 * ping_ticks + 1)
 
-    def is_absent(self, peer: NodeId) -> bool:
-        """Whether a peer has sent no frame since it fell silent or lost a link."""
-        return peer not in self._present
-
     def _absent_from(self, raft: RaftNode) -> Collection[NodeId]:
         """Return the absent followers of a locally led group."""
-        return () if raft.leader is None else raft.leader.followers.keys() - self._present
+        return () if raft.leader is None else raft.leader.followers.keys() - self.present
 
     def _on_absent(self, peer: NodeId) -> None:
         """Mark a peer absent, and wake the locally led groups that lack a quorum without it."""
-        self._present.discard(peer)
+        self.present.discard(peer)
         for raft, quiescible in self._quiescibles():
             if (
                 raft.is_quiesced

@@ -234,9 +234,6 @@ class StatsRecorder:
         duplicates = self.duplicates_with(coordinator)
         for run, answers in zip(items, results, strict=True):
             if isinstance(run.command, Command):
-                if duplicates is None and not any(map(isinstance, answers, repeat(CommandError))):
-                    run.command.forwarded_calls -= len(answers)
-                    continue
                 commands = [run.command] * len(answers)
             elif isinstance(run.command, Mixed):
                 commands, answers = run.command.commands, run.command.results(answers)

@@ -19,15 +19,12 @@ class ShardLoad:
 
     def __init__(self, node: NodeState[ShardState]) -> None:
         self._node = node
-        self._samples: deque[tuple[int, list[int]]] = deque([(node.steady_ms, [])], maxlen=SAMPLES)
-        self._set_timer()
-
-    def _set_timer(self) -> None:
-        self._node.scheduler.deferrable_timers.at((self._node.steady_ms + INTERVAL_MS) * 1_000_000, self._sample)
+        self._samples: deque[tuple[int, list[int]]] = deque(maxlen=SAMPLES)
+        self._sample()
 
     def _sample(self) -> None:
         self._samples.append((self._node.steady_ms, [*map(_COMMANDS, self._node.shards)]))
-        self._set_timer()
+        self._node.scheduler.deferrable_timers.at((self._node.steady_ms + INTERVAL_MS) * 1_000_000, self._sample)
 
     def commands_per_second(self, state: ShardState) -> float:
         """Return a shard's recent command rate."""

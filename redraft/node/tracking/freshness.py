@@ -8,7 +8,6 @@ or it might be unaware that keys have moved to another shard.
 
 from __future__ import annotations
 
-from functools import partial
 from types import NoneType
 from typing import NamedTuple
 
@@ -37,7 +36,7 @@ PROGRESS = QueryKind("tracking.progress", NoneType, Progress)
 
 class _Poll(NamedTuple):
     asked_ns: int
-    answers: list[Progress]
+    answers: dict[NodeId, Progress]
     complete: set[int]
     """The shards whose feed is known to be complete up to `asked_ns`."""
 
@@ -63,7 +62,7 @@ class Freshness:
     def start(self) -> None:
         """Begin with no lag, since nothing is cached yet."""
         self._followed, self._delivered = {*range(len(self._node.shards))}, {}
-        self._polls = [_Poll(self._node.clock.monotonic_ns(), [], {*self._followed})]
+        self._polls = [_Poll(self._node.clock.monotonic_ns(), {}, {*self._followed})]
 
     def has_delivered(self, shard_index: int, log_index: int) -> bool:
         """Whether the feed has reported a shard's changes up to an entry."""
@@ -74,11 +73,10 @@ class Freshness:
     def poll(self) -> None:
         """Ask all nodes for their progress, each separately, so that a silent one delays no other."""
         node = self._node
-        poll = _Poll(node.clock.monotonic_ns(), [], set())
+        poll = _Poll(node.clock.monotonic_ns(), {}, set())
         self._polls = [*(each for each in self._polls if poll.asked_ns - each.asked_ns <= MAX_LAG_NS), poll]
-        on_done = partial(self._on_answer, poll)
         for member in sorted({node.id, *node.config.metadata.nodes}):
-            node.network.queries.ask(PROGRESS, None, [member], on_done, timeout_ms=MAX_LAG_NS // 1_000_000)
+            node.network.queries.ask(PROGRESS, None, [member], poll.answers.update, timeout_ms=MAX_LAG_NS // 1_000_000)
 
     def lagging(self, shards: set[int]) -> set[int]:
         """Select the shards whose changes may have gone unreported for longer than `MAX_LAG_NS` before the last poll.
@@ -95,10 +93,10 @@ class Freshness:
         """Whether the last `lagging` found that the feed has reported all changes up to a later time."""
         return any(shard_index in poll.complete for poll in self._polls if poll.asked_ns > time_ns)
 
-    def _reached(self, answers: list[Progress]) -> set[int]:
+    def _reached(self, answers: dict[NodeId, Progress]) -> set[int]:
         """The shards in which this node has caught up with all who claim to lead, since a deposed leader may answer."""
         claimed, behind = set[int](), set[int]()
-        for answer in answers:
+        for answer in answers.values():
             claimed.update(answer.commits)
             if answer.version > self._node.config.metadata.version:
                 behind.update(answer.commits)
@@ -108,9 +106,6 @@ class Freshness:
                 else:
                     behind.add(shard_index)
         return claimed - behind
-
-    def _on_answer(self, poll: _Poll, answers: dict[NodeId, Progress]) -> None:
-        poll.answers.extend(answers.values())
 
     def _progress(self, _sender: NodeId, _question: None) -> Progress:
         changed, self._unconfirmed = [*self._node.ticking_since(self._answered_at), *self._unconfirmed], {}

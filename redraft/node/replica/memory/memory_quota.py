@@ -130,8 +130,7 @@ class MemoryQuota:
     def used_bytes(self) -> tuple[int, int]:
         """The current and peak memory usage of the node's keys."""
         used = sum([shard_ctx.shard.keyspace.memory_bytes() for shard_ctx in self._node.shards])
-        self._peak_bytes = max(self._peak_bytes, used)
-        return used, self._peak_bytes
+        return used, self.peak_bytes(used)
 
     def peak_bytes(self, used: int) -> int:
         """Record `used`, which includes memory besides the keys, and return the highest use ever seen."""
