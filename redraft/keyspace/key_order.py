@@ -19,10 +19,11 @@ runs.
 from __future__ import annotations
 
 import heapq
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left, bisect_right, insort
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from itertools import chain, filterfalse, islice
+from itertools import chain, filterfalse, islice, repeat
+from operator import itemgetter
 from random import Random
 from typing import Any
 
@@ -42,18 +43,21 @@ LOADED_RUN_KEYS = RUN_KEYS * RUNS_MERGED
 """Keys per run of a loaded database. Sorting them takes about 3 ms."""
 DELETIONS_PER_PURGE = 256
 
-_ABSENT = object()
 
-
-def _merged(keys: list[bytes]) -> SortedList[bytes]:
-    """Build a SortedList from sorted keys. Its constructor would sort them again, holding the GIL for at least 0.1 s
-    per million keys."""
-    merged: Any = SortedList()
-    length = merged._load
-    merged._lists += [keys[first : first + length] for first in range(0, len(keys), length)]
-    merged._maxes += [part[-1] for part in merged._lists]
-    merged._len = len(keys)
-    return merged  # type: ignore[no-any-return]
+def _insert(merged: Any, keys: list[bytes]) -> None:
+    """Add ascending keys to a SortedList, changing each sublist once. Its own methods would search for every key, or
+    sort all again, holding the GIL for at least 0.1 s per million keys."""
+    lists, maxes, end = merged._lists, merged._maxes, len(keys)
+    merged._len += end
+    merged._index.clear()
+    while end:
+        at = max(0, min(bisect_left(maxes, keys[end - 1]), len(maxes) - 1))
+        start = bisect_right(keys, maxes[at - 1], 0, end) if at else 0
+        part = lists[at] if lists else keys
+        deque(map(insort, repeat(part), keys[start:end] if lists else ()), maxlen=0)
+        size = -(-len(part) // max(1, len(part) // merged._load))  # equal parts, of less than twice the load
+        parts = [part] if size == len(part) else [part[first : first + size] for first in range(0, len(part), size)]
+        lists[at : at + 1], maxes[at : at + 1], end = parts, map(itemgetter(-1), parts), start
 
 
 class KeyOrder:
@@ -75,7 +79,8 @@ class KeyOrder:
         self._unsorted = 0 if is_sorted else len(keys) // LOADED_RUN_KEYS
         """The number of leading runs that are not sorted yet."""
         end = self._unsorted * LOADED_RUN_KEYS
-        self._merged = _merged(list(keys) if is_sorted else sorted(keys[end:]))
+        self._merged: SortedList[bytes] = SortedList()
+        _insert(self._merged, list(keys) if is_sorted else sorted(keys[end:]))
         self.runs = [list(keys[first : first + LOADED_RUN_KEYS]) for first in range(0, end, LOADED_RUN_KEYS)]
         """Runs not yet merged into the sorted list. Read-only."""
         self._fresh: dict[bytes, None] = {}
@@ -124,12 +129,9 @@ class KeyOrder:
 
     def discard(self, key: bytes) -> None:
         """Remove an existing key. O(log n)."""
-        if self._fresh.pop(key, _ABSENT) is not _ABSENT:
-            return
-        if not self.runs:
-            self._merged.remove(key)
-            return
-        if key in self._merged:
+        if key in self._fresh:
+            del self._fresh[key]
+        elif not self.runs or key in self._merged:
             self._merged.remove(key)
         else:
             self._tombstones.add(key)
@@ -140,14 +142,16 @@ class KeyOrder:
     def _purge_run(self) -> None:
         """Drop the deleted keys of the next run, and their tombstones."""
         number = self._purged = (self._purged + 1) % len(self.runs)
-        run, tombstones = self.runs[number], self._tombstones
-        deleted = tombstones.intersection(run)
-        deque(map(tombstones.remove, deleted), maxlen=0)
-        run[:] = filterfalse(deleted.__contains__, run)
-        if not run:
+        self.runs[number] = self._drop_deleted(self.runs[number])
+        if not self.runs[number]:
             del self.runs[number]
             self._unsorted -= number < self._unsorted
             self._purged -= 1
+
+    def _drop_deleted(self, keys: list[bytes]) -> list[bytes]:
+        deleted = self._tombstones.intersection(keys)
+        deque(map(self._tombstones.remove, deleted), maxlen=0)
+        return [*filterfalse(deleted.__contains__, keys)]
 
     def keys_from(self, start: bytes, *, after: bool = False) -> Iterator[bytes]:
         """Iterate in ascending order from `start` (exclusive if `after`). Any change invalidates the iterator."""
@@ -239,18 +243,12 @@ class KeyOrder:
         while self._unsorted and keys > 0:
             self._sort_runs(1)
             keys -= LOADED_RUN_KEYS
-        tombstones = self._tombstones
-        merged = self._merged
         while self.runs and keys > 0:
             run = self.runs[-1]
             taken = run[-keys:]
             del run[-keys:]
             keys -= len(taken)
-            for key in taken:
-                if key in tombstones:
-                    tombstones.remove(key)
-                else:
-                    merged.add(key)
+            _insert(self._merged, self._drop_deleted(taken))
             if not run:
                 self.runs.pop()
 

@@ -200,3 +200,18 @@ def test_surplus_runs_are_merged_in_small_steps(monkeypatch: pytest.MonkeyPatch)
         assert len(order._merged) - merged <= 2 * key_order.STEP_KEYS
     assert len(order.runs) <= 3
     order.check()
+
+
+@pytest.mark.parametrize("loaded", [0, 1, 1999, 2000, 5001])
+@pytest.mark.parametrize("step", [1, 32, 5000])
+def test_runs_are_merged_in_bulk_into_a_valid_sorted_list(loaded: int, step: int) -> None:
+    source = random.Random(loaded)
+    keys = [source.randbytes(8) for _ in range(loaded + 4096)]
+    order = KeyOrder(sorted(keys[:loaded]))
+    for key in keys[loaded:]:
+        order.add(key)
+    while order.runs:
+        order.index_pending(step)
+        assert order._merged[len(order._merged) // 2] in order._merged  # builds the positional index
+    order._merged._check()
+    assert list(order.keys_from(b"")) == sorted(keys)
