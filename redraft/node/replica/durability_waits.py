@@ -60,7 +60,7 @@ class DurabilityWaits:
             return wanted.reply(durable)
         self.wanted[session] = wanted._replace(since_ns=self._clock.monotonic_ns())
         deadline_ns = self._clock.monotonic_ns() + timeout_ms * 1_000_000 if timeout_ms else None
-        blocked = Blocked(WaitKind.LOG, deadline_ns, lambda: self._answer(session), lambda: self._forget(session))
+        blocked = Blocked(WaitKind.LOG, deadline_ns, lambda: self._answer(session), lambda: self.wanted.pop(session, 0))
         blocked.on_error = lambda: self._refuse(session, errors.UNBLOCKED)
         self._registry.block(session, blocked)
         return NO_REPLY
@@ -84,9 +84,6 @@ class DurabilityWaits:
     def _refuse(self, session: Session, text: str) -> None:
         del self.wanted[session]
         self._registry.unblock(session, CommandError(text))
-
-    def _forget(self, session: Session) -> None:
-        self.wanted.pop(session, None)
 
     def step(self) -> None:
         """Reply to the sessions whose durability target is now met."""

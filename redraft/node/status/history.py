@@ -15,8 +15,10 @@ import msgspec
 
 from redraft.common.activity import INTERVAL_SECONDS, MAX_SAMPLES
 from redraft.common.request_latency import Latencies, merge_latencies
+from redraft.ids import NodeId
 from redraft.node.node import Node
 from redraft.node.sessions.client_info import is_redis_client
+from redraft.node.shards.context import ShardContext
 from redraft.node.stats.command_stats import called
 from redraft.node.stats.slowlog import MIN_BYTES
 from redraft.node.status.members import peer_lags
@@ -71,8 +73,8 @@ class History:
         """Encoded and padded, because long-lived small objects would keep the memory of deleted keys allocated."""
         self._interval = interval_at(cluster_time_ms(node))
         self._counters = self._read_counters()
-        self._lags: dict[int, int] = {}
-        """The highest lag of any replica, by shard index, as of the Raft tick `_sampled_at`."""
+        self._lagging: dict[ShardContext, int] = {}
+        """The lags in the Raft tick `_sampled_at`. One can end while its shard is idle, but none can begin."""
         self._sampled_at = 0
         node.stats.recorder.was_reset.subscribe(self._on_reset)
 
@@ -107,15 +109,18 @@ class History:
         )
 
     def _max_lag(self) -> int:
-        node = self._node
-        for each in node.ticking_since(self._sampled_at):
-            peers = [lag for peer, lag in peer_lags(node, [each]).items() if not node.network.members.is_removed(peer)]
-            self._lags[each.shard_index] = max([each.reads.lag_entries() if each.shard.is_held else 0, *peers])
+        node, raft = self._node, self._node.network.members.status_group()[1]
+        shards, self._lagging = dict.fromkeys([*node.ticking_since(self._sampled_at), *self._lagging]), {}
         self._sampled_at = node.raft_ticks
-        raft = node.network.members.status_group()[1]
-        followers = () if raft.leader is None else raft.leader.followers.values()
-        lags = [raft.last_index - each.match for each in followers if each.match]
-        return max([0, *lags, *map(self._lags.__getitem__, self._lags.keys() - node.retired)])
+        for each in [each for each in shards if each.shard_index not in node.retired]:
+            if lag := self._max_of({**peer_lags(node, [each]), node.id: each.shard.is_held * each.reads.lag_entries()}):
+                self._lagging[each] = lag
+        followers = () if raft.leader is None else raft.leader.followers.items()
+        lag = self._max_of({peer: raft.last_index - each.match for peer, each in followers if each.match})
+        return max([lag, *self._lagging.values()])
+
+    def _max_of(self, lags: dict[NodeId, int]) -> int:
+        return max([0, *[lag for node, lag in lags.items() if not self._node.network.members.is_removed(node)]])
 
     def _read_counters(self) -> _Counters:
         node = self._node

@@ -88,6 +88,19 @@ def test_a_failed_node_shows_as_lag_and_keeps_its_history() -> None:
     assert (cluster.gather().missing, cluster.gather().points[0]) == ([3], before)
 
 
+def test_a_lag_ends_in_the_history_while_its_shard_stays_quiesced() -> None:
+    cluster = Sampled(fleet := fleet_of_four())
+    fleet.quiesce_after(4)
+    fleet.cut_between(1, 3)
+    for _ in range(15):
+        say(fleet, fleet[2].connect(), "INCR a")
+    fleet.pass_time(1000)
+    assert cluster.next_point().lag_entries >= 15
+    fleet.heal()
+    fleet.pass_time(1000)
+    assert cluster.next_point().lag_entries == 0
+
+
 def test_resetting_the_statistics_does_not_distort_the_rate() -> None:
     cluster = Sampled(fleet := fleet_of_four())
     say(fleet, fleet[3].connect(), *["SET a 1"] * 50)
