@@ -60,6 +60,8 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 30    | A JSON.DEL that empties the root deletes the key           | commands.json.assignments          |
 | 30    | Leaders report waits for CLIENT PAUSE; others are bounded  | node.transactions.coordinator      |
 | 31    | One heartbeat renews all idle groups of two nodes          | node.loop.coalesced_heartbeats     |
+| 32    | Slow nodes give up their leaderships                       | node.placement                     |
+| 32    | Cross-shard waiters are logged and woken in bulk           | node.transactions.blocking         |
 """
 
 FIRST = 1
@@ -113,7 +115,9 @@ PORTABLE_WRITES = 30
 EMPTIED_DOCUMENTS = 30
 PAUSE_REPORTS = 30
 COALESCED_HEARTBEATS = 31
-NEWEST = 31
+SLOW_NODES = 32
+SHARED_WAITS = 32
+NEWEST = 32
 """The highest level this version supports."""
 
 KEEPS_REDIS_7 = 1 << 16
