@@ -19,6 +19,8 @@ from redraft.values.thresholds import Thresholds
 
 __all__ = ["AnyHash", "HashEditor", "find_hash", "writable_hash", "writable_ttl_hash"]
 
+EXPIRY_BY_POSITION = 32
+"""The feature level from which mass expiry removes neighboring fields together."""
 RECLAIMED_PER_WRITE = 16
 """A write removes up to this many expired fields of its hash. All replicas must use the same number."""
 
@@ -41,6 +43,14 @@ class HashEditor(HashView):
         self._reindex()
         return is_new
 
+    def set_all(self, items: list[bytes], limits: Thresholds) -> int:
+        """Set alternating fields and values, clear their TTLs, and return the number of new fields."""
+        if self.value.ttls.count_due(self.now_ms):
+            return sum([self.set(items[at], items[at + 1], limits) for at in range(0, len(items), 2)])
+        added = self.value.set_all(items, limits)
+        self._reindex()
+        return added
+
     def update(self, field: bytes, value: bytes, limits: Thresholds) -> bool:
         """Like `set`, but keeps the field's TTL."""
         return self.value.update(field, value, limits) if field in self else self.set(field, value, limits)
@@ -51,16 +61,18 @@ class HashEditor(HashView):
         self._reindex()
         return count
 
-    def set_deadline(self, field: bytes, deadline_ms: int | None) -> None:
-        """Give an existing field a future deadline (Unix ms), or clear its TTL."""
-        self.value.set_deadline(field, deadline_ms)
+    def set_deadlines(self, fields: list[bytes], deadline_ms: int | None) -> None:
+        """Give existing fields a future deadline (Unix ms), or clear their TTLs."""
+        self.value.set_deadlines(fields, deadline_ms)
         index = self._context.db.field_deadlines
-        index.added_work += 1 if self._key in index else 1 + HASH_COST
+        index.added_work += len(fields) + (0 if self._key in index else HASH_COST)
         self._reindex()
 
     def remove_expired(self, limit: int) -> int:
         """Remove up to `limit` expired fields, and return the count."""
-        if count := self.value.remove_expired(self.now_ms, limit):
+        if count := self.value.remove_expired(
+            self.now_ms, limit, by_position=self._context.level >= EXPIRY_BY_POSITION
+        ):
             self._on_expired(count)
             self._reindex()
         return count

@@ -47,9 +47,7 @@ def _set_deadlines(context: Context, key: bytes, held: AnyHash, fields: list[byt
             context.delete(key)
         context.emit("h hdel", key)
     else:
-        expiring = writable_ttl_hash(context, key, held)
-        for field in fields:
-            expiring.set_deadline(field, deadline_ms)
+        writable_ttl_hash(context, key, held).set_deadlines(fields, deadline_ms)
         context.emit("h hpersist" if deadline_ms is None else "h hexpire", key)
 
 
@@ -70,12 +68,12 @@ def _expire(context: Context, argv: list[bytes], unit: bytes) -> list[int]:
     assert deadline_ms is not None
     deletes = _is_past(context, deadline_ms)
     changed: dict[bytes, None] = {}
-    replies = []
+    replies, deadlines = [], held.deadlines(request.items)
     for field in request.items:
         is_repeated = field in changed
-        if field not in held or (is_repeated and deletes):
+        if field not in deadlines or (is_repeated and deletes):
             replies.append(NO_FIELD)
-        elif flags and not _allows(flags, deadline_ms if is_repeated else held.deadline(field), deadline_ms):
+        elif flags and not _allows(flags, deadline_ms if is_repeated else deadlines[field], deadline_ms):
             replies.append(CONDITION_FAILED)
         else:
             changed[field] = None
@@ -125,11 +123,11 @@ def hpersist(context: Context, argv: list[bytes]) -> Any:
 
 def _persist(context: Context, key: bytes, held: AnyHash, fields: list[bytes]) -> list[int]:
     changed: dict[bytes, None] = {}
-    replies = []
+    replies, deadlines = [], held.deadlines(fields)
     for field in fields:
-        if field not in held:
+        if field not in deadlines:
             replies.append(NO_FIELD)
-        elif field in changed or held.deadline(field) is None:
+        elif field in changed or deadlines[field] is None:
             replies.append(NO_DEADLINE)
         else:
             changed[field] = None
@@ -143,12 +141,12 @@ def _persist(context: Context, key: bytes, held: AnyHash, fields: list[bytes]) -
 
 def _times(context: Context, argv: list[bytes], unit_ms: int, base_ms: int) -> list[int]:
     """The time from `base_ms` to each field's deadline. Unlike a key's TTL, it is rounded up, and so never 0."""
-    held = find_hash(context, argv[1])
-    replies = []
-    for field in parse_fields(argv):
-        if held is None or field not in held:
+    held, fields = find_hash(context, argv[1]), parse_fields(argv)
+    replies, deadlines = [], {} if held is None else held.deadlines(fields)
+    for field in fields:
+        if field not in deadlines:
             replies.append(NO_FIELD)
-        elif (deadline_ms := held.deadline(field)) is None:
+        elif (deadline_ms := deadlines[field]) is None:
             replies.append(NO_DEADLINE)
         else:
             replies.append(max(1, (deadline_ms - base_ms + unit_ms - 1) // unit_ms))
@@ -185,7 +183,7 @@ def hpexpiretime(context: Context, argv: list[bytes]) -> Any:
 
 
 def _get_and_expire(context: Context, key: bytes, held: AnyHash, fields: list[bytes], deadline_ms: int) -> Any:
-    values = {field: value for field in fields if (value := held.get(field)) is not None}
+    values = {field: value for field, value in zip(fields, held.get_all(fields), strict=True) if value is not None}
     _set_deadlines(context, key, held, list(values), deadline_ms)
     if _is_past(context, deadline_ms):  # a repeated field is missing the second time
         return [values.pop(field, None) for field in fields]
@@ -214,7 +212,7 @@ def hgetex(context: Context, argv: list[bytes]) -> Any:
         return [None] * len(request.items)
     if request.deadline_ms is not None:
         return _get_and_expire(context, argv[1], held, request.items, request.deadline_ms)
-    values = list(map(held.get, request.items))
+    values = held.get_all(request.items)
     if b"persist" in request.flags:
         _persist(context, argv[1], held, request.items)
     return values
@@ -232,9 +230,11 @@ def hsetex(context: Context, argv: list[bytes]) -> Any:
     if not _may_set(held, fields, request.flags):
         return 0
     held = writable_hash(context, key, held)
-    put = held.update if b"keepttl" in request.flags else held.set
-    for field, value in zip(fields, request.items[1::2], strict=True):
-        put(field, value, context.keyspace.thresholds)
+    if b"keepttl" in request.flags:
+        for field, value in zip(fields, request.items[1::2], strict=True):
+            held.update(field, value, context.keyspace.thresholds)
+    else:
+        held.set_all(request.items, context.keyspace.thresholds)
     context.emit("h hset", key)
     if request.deadline_ms is not None:
         _set_deadlines(context, key, held, fields, request.deadline_ms)
@@ -247,5 +247,5 @@ def _may_set(held: AnyHash | None, fields: list[bytes], flags: set[bytes]) -> bo
     if b"nx" in flags:
         return False
     if b"fxx" in flags:
-        return all(field in held for field in fields)
-    return b"fnx" not in flags or not any(field in held for field in fields)
+        return len(held.common(fields)) == len(fields)
+    return b"fnx" not in flags or not held.common(fields)

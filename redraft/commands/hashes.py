@@ -53,11 +53,9 @@ def hset(context: Context, argv: list[bytes]) -> Any:
     if len(argv) % 2:
         raise errors.wrong_arity("hset")
     held = writable_hash(context, argv[1], find_hash(context, argv[1]))
-    added, limits = 0, context.keyspace.thresholds
-    for position in range(2, len(argv), 2):
-        if held.set(argv[position], argv[position + 1], limits):
-            added += 1
-    return added
+    if len(argv) == 4:
+        return 1 if held.set(argv[2], argv[3], context.keyspace.thresholds) else 0
+    return held.set_all(argv[2:], context.keyspace.thresholds)
 
 
 @_hash(
@@ -91,12 +89,12 @@ def hsetnx(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def hdel(context: Context, argv: list[bytes]) -> Any:
     key = argv[1]
-    held = find_hash(context, key)
-    if held is None or not (fields := held.common(argv[2:])):
+    held, fields = find_hash(context, key), argv[2:]
+    if held is None or not (held.has_any(fields) if isinstance(held, Hash) else (fields := held.common(fields))):
         return 0
     held = writable_hash(context, key, held)
     if context.level < REDIS_8 and isinstance(held, Hash):
-        removed = sum(map(held.remove, fields))
+        removed = held.remove_all(fields)
     else:
         removed = held.remove_in_order(fields)
     if not (held.members if type(held) is Hash else held):  # saves a call of `__len__`
@@ -165,7 +163,7 @@ def hmget(context: Context, argv: list[bytes]) -> Any:
     held = find_hash(context, argv[1])
     if held is None:
         return [None] * (len(argv) - 2)
-    return [held.get(field) for field in argv[2:]]
+    return held.get_all(argv[2:])
 
 
 @_hash(
@@ -256,9 +254,8 @@ def hrandfield(context: Context, argv: list[bytes]) -> Any:
         return []
     _require_room(context, held, abs(count))
     positions = draw(context.random, len(held), count)
-    if type(held) is Hash and not with_values:
-        fields = held.members
-        return [fields[position] for position in positions]
+    if isinstance(held, Hash) and not with_values:
+        return held.pick(held.members, positions)
     pairs = held.pairs_at(positions)
     return Pairs(pairs) if with_values else [field for field, _ in pairs]
 

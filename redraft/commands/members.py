@@ -14,6 +14,7 @@ from redraft.errors import CommandError
 from redraft.values.members import Members
 
 SCAN_DEFAULT_COUNT = 10
+COUNTED_MEMBERS = 1 << 16
 MAX_DRAWS = 1 << 20
 """The most members that a negative count may ask for. Redis has no limit, and runs out of memory at `SRANDMEMBER key
 -9223372036854775807`."""
@@ -49,6 +50,19 @@ def scanned(held: Members, cursor: int, count: int, *, whole: bool) -> tuple[byt
         return b"0", range(len(held))
     positions, following = held.scan(cursor, count)
     return b"%d" % following, positions
+
+
+def count_common(collections: Sequence[Members], limit: int) -> int:
+    """The size of an intersection, up to a nonzero `limit`. It holds only a batch of members at a time."""
+    smallest, *others = sorted(collections, key=len)
+    limit = min(limit or len(smallest), len(smallest))
+    count = start = 0
+    while count < limit and start < len(smallest):
+        members = smallest.members[start : (start := start + min(max(limit, start), COUNTED_MEMBERS))]
+        for other in others:
+            members = other.common(members)
+        count += len(members)
+    return min(count, limit)
 
 
 def draw_count(word: bytes) -> int:

@@ -17,6 +17,7 @@ from redraft.commands.stream_arguments import DELREF, KEEPREF, parse_add_options
 from redraft.commands.table import CommandTable
 from redraft.values.hyperloglog import is_hyperloglog
 from redraft.values.paged.list import PagedList
+from redraft.values.paged.pending import PagedGroup
 from redraft.values.paged.sorted_set import PagedSortedSet
 from redraft.values.paged.stream import PagedStream
 from redraft.values.paged.stream_nodes import NODES
@@ -72,7 +73,7 @@ def _trim(context: Context, argv: list[bytes]) -> int:
     trim = parse_add_options(context, argv, adds=argv[0].lower() == b"xadd").trim
     if trim is None or trim.policy == KEEPREF or not isinstance(stream := context.get(argv[1]), PagedStream):
         return 0
-    pending = sum(map(len, stream.groups.values()))
+    pending = stream.groups.totals().pending
     if trim.policy == DELREF:  # only the order of delivery is unrelated to the ids
         entries = min(pending, trim.limit or pending, stream.size - (trim.max_length or 0))
         return min(DELIVERY_BYTES * pending, _changed_bytes(context, stream, entries))
@@ -102,10 +103,10 @@ def _xautoclaim(context: Context, argv: list[bytes]) -> int:
 
 def _delconsumer(context: Context, argv: list[bytes]) -> int:
     stream = context.get(argv[2])
-    if not isinstance(stream, PagedStream) or (group := stream.groups.get(argv[3])) is None:
+    if not isinstance(stream, PagedStream) or not isinstance(group := stream.groups.get(argv[3]), PagedGroup):
         return 0
     owned = len(group.owned_by(argv[4]))  # only a page that keeps some entries stays in memory
-    pending_bytes = sum([tree.size_bytes for tree in stream.trees()[1:]])
+    pending_bytes = sum([tree.size_bytes for tree in group.trees()])
     return min(pending_bytes, _changed_bytes(context, stream, 2 * min(owned, len(group) - owned)))
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from itertools import islice
 from typing import Any
 
 from redraft.commands import errors, parse
@@ -16,7 +15,7 @@ from redraft.commands.context import Context
 from redraft.commands.events import Call
 from redraft.commands.grammar import Grammar, Option, bounded
 from redraft.commands.key_finders import numkeys_at
-from redraft.commands.members import SSCAN, draw, draw_count, scan_options, scanned
+from redraft.commands.members import SSCAN, count_common, draw, draw_count, scan_options, scanned
 from redraft.commands.objects import is_listpack
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
@@ -62,8 +61,7 @@ def _add(context: Context, key: bytes, members: list[bytes]) -> int:
         return 0
     held = context.modify_or_create(key, held, Set)
     before = len(held.members)
-    for member in members:
-        held.add(member, context.keyspace.thresholds)
+    held.add_all(members, context.keyspace.thresholds)
     return len(held.members) - before
 
 
@@ -78,10 +76,10 @@ def srem(context: Context, argv: list[bytes]) -> Any:
 
 def _remove(context: Context, key: bytes, members: list[bytes]) -> int:
     held = context.collection(key, Set)
-    if held is None or not (members := held.common(members)):
+    if held is None or not held.has_any(members):
         return 0
     context.db.begin_change(key, held)
-    removed = sum(map(held.remove, members))
+    removed = held.remove_all(members)
     if not held.members:
         context.delete(key)
     return removed
@@ -141,7 +139,7 @@ def _pop(context: Context, key: bytes, count: int) -> list[bytes]:
         return members
     context.db.begin_change(key, held)
     random = context.random.random
-    popped = [held.pop(int(random() * len(held))) for _ in range(count)]
+    popped = held.pop_all([int(random() * size) for size in range(len(held), len(held) - count, -1)])
     if len(held) * REBUILD_FACTOR <= count:
         held.encode_as_built_of(held.members, context.keyspace.thresholds)
     return popped
@@ -173,7 +171,7 @@ def sismember(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def smismember(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], Set)
-    return [int(held is not None and member in held) for member in argv[2:]]
+    return [0] * (len(argv) - 2) if held is None else [int(position >= 0) for position in held.positions_of(argv[2:])]
 
 
 @_single_key(
@@ -203,8 +201,8 @@ def srandmember(context: Context, argv: list[bytes]) -> Any:
         return members[draw(context.random, len(held), 1)[0]]
     context.require_room(held, abs(count))
     if count >= len(held):
-        members = held.in_reply_order(members)[:]
-    return [members[position] for position in draw(context.random, len(held), count)]
+        return held.in_reply_order(members)[:]
+    return held.pick(members, draw(context.random, len(held), count))
 
 
 @_single_key(
@@ -221,7 +219,7 @@ def sscan(context: Context, argv: list[bytes]) -> Any:
     is_small = held.compact or (is_listpack(held) and context.follows_redis_8())
     context.require_room(held, None if is_small else count)
     following, positions = scanned(held, cursor, count, whole=is_small)
-    found = held.in_reply_order([held.members[position] for position in positions])
+    found = held.in_reply_order(held.pick(held.members, positions))
     return [following, found if matches is None else [member for member in found if matches(member)]]
 
 
@@ -332,11 +330,7 @@ def sintercard(context: Context, argv: list[bytes]) -> Any:
     present = [held for held in sets if held is not None]
     if len(present) < count:
         return 0
-    if not limit and not isinstance(min(present, key=len), PagedSet):
-        return len(_intersection(sets))
-    smallest, *others = sorted(present, key=len)
-    found = (None for member in smallest.members if all(member in held for held in others))
-    return sum(1 for _ in islice(found, min(limit or len(smallest), len(smallest))))
+    return count_common(present, limit or 0)
 
 
 @_multi_key(

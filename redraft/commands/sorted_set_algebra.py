@@ -10,13 +10,13 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from itertools import islice
 from typing import Any, NamedTuple
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.grammar import Grammar, Option, bounded, choice
 from redraft.commands.key_finders import numkeys_at
+from redraft.commands.members import count_common
 from redraft.commands.sorted_set_ranges import store
 from redraft.commands.table import command
 from redraft.errors import CommandError
@@ -61,9 +61,6 @@ class _Input:
     def __len__(self) -> int:
         return 0 if self.value is None else len(self.value)
 
-    def __contains__(self, member: bytes) -> bool:
-        return self.value is not None and member in self.value
-
     def members(self) -> list[bytes]:
         return [] if self.value is None else self.value.members
 
@@ -76,11 +73,12 @@ class _Input:
             return value.scores
         return [0.0 if math.isnan(score := weight * each) else score for each in value.scores]
 
-    def weighted(self, member: bytes) -> float:
-        """The score of a member, weighted."""
-        score = 1.0 if self.scored is None else self.scored.maybe_score(member)
-        assert score is not None
-        return score * self.weight
+    def weighted(self, members: list[bytes]) -> dict[bytes, float]:
+        """The weighted scores of those of `members` that it has."""
+        if self.scored is None:
+            return dict.fromkeys([] if self.value is None else self.value.common(members), self.weight)
+        scores = zip(members, self.scored.look_up(self.scored.scores, members), strict=True)
+        return {member: score * self.weight for member, score in scores if score is not None}
 
 
 @dataclass(slots=True)
@@ -165,22 +163,19 @@ def _union(request: _Inputs) -> dict[bytes, float]:
 def _intersection(request: _Inputs) -> dict[bytes, float]:
     aggregate = request.aggregate
     first, *others = sorted(request.inputs, key=len)
-    result = {}
-    for member, score in zip(first.members(), first.scores(), strict=True):
-        for each in others:
-            if member not in each:
-                break
-            score = aggregate(score, each.weighted(member))
-        else:
-            result[member] = score
+    result = dict(zip(first.members(), first.scores(), strict=True))
+    for each in others:
+        result = {member: aggregate(result[member], score) for member, score in each.weighted(list(result)).items()}
     return result
 
 
 def _difference(request: _Inputs) -> dict[bytes, float]:
     first, *others = request.inputs
-    others = [each for each in others if len(each)]
-    pairs = zip(first.members(), first.scores(), strict=True)
-    return {member: score for member, score in pairs if not any(member in each for each in others)}
+    result = dict(zip(first.members(), first.scores(), strict=True))
+    for each in others:
+        for member in each.members() if len(each) <= len(result) else each.weighted(list(result)):
+            result.pop(member, None)
+    return result
 
 
 def _answer(request: _Inputs, result: dict[bytes, float]) -> Any:
@@ -246,9 +241,8 @@ def zinterstore(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def zintercard(context: Context, argv: list[bytes]) -> Any:
     request = _parsed(context, argv, 1, _LIMITED)
-    first, *others = sorted(request.inputs, key=len)
-    common = (None for member in first.members() if all(member in each for each in others))
-    return sum(1 for _ in islice(common, min(request.limit or len(first), len(first))))
+    present = [each.value for each in request.inputs if each.value is not None]
+    return count_common(present, request.limit) if len(present) == len(request.inputs) else 0
 
 
 @_get(

@@ -31,7 +31,7 @@ def pop(context: Context, key: bytes, count: int, *, highest: bool) -> Popped:
         return []
     size = len(held)
     if count >= size:
-        popped = [(member, score) for score, member in held.walk(range(size), highest)]
+        popped = held.scored_members_in(range(size), highest)
         context.delete(key)
         return popped
     context.db.begin_change(key, held)
@@ -39,10 +39,9 @@ def pop(context: Context, key: bytes, count: int, *, highest: bool) -> Popped:
         score, member = held.pop(highest=highest)
         return [(member, score)]
     span = range(size - count, size) if highest else range(count)
-    taken = held.remove_span(span)
-    if highest:
-        taken.reverse()
-    return [(member, score) for score, member in taken]
+    popped = held.scored_members_in(span, highest)
+    held.remove_span(span)
+    return popped
 
 
 def pop_first(context: Context, keys: list[bytes], count: int, *, highest: bool) -> tuple[bytes, Popped] | None:

@@ -73,8 +73,7 @@ def _put_all(context: Context, key: bytes, pairs: list[tuple[float, bytes]]) -> 
         return 0
     held = context.modify_or_create(key, held, SortedSet)
     before = len(held.members)
-    for score, member in pairs:
-        held.put(member, score, context.keyspace.thresholds)
+    held.put_all(pairs, context.keyspace.thresholds)
     return len(held.members) - before
 
 
@@ -92,10 +91,9 @@ def _zadd_with(context: Context, argv: list[bytes], position: int, words: set[by
     held = context.collection(argv[1], SortedSet)
     scores: dict[bytes, float] = {}
     added = changed = 0
-    for score, member in pairs:
-        old = scores.get(member)
-        if old is None and held is not None:
-            old = held.maybe_score(member)
+    stored = [None] * len(pairs) if held is None else held.look_up(held.scores, argv[position + 1 :: 2])
+    for (score, member), stored_score in zip(pairs, stored):  # noqa: B905 (a keyword takes 0.4 µs)
+        old = scores.get(member, stored_score)
         if old is None:
             if present_only:
                 continue
@@ -148,10 +146,10 @@ def zincrby(context: Context, argv: list[bytes]) -> Any:
 def zrem(context: Context, argv: list[bytes]) -> Any:
     key = argv[1]
     held = context.collection(key, SortedSet)
-    if held is None or not (members := held.common(argv[2:])):
+    if held is None or not held.has_any(members := argv[2:]):
         return 0
     context.db.begin_change(key, held)
-    removed = sum(map(held.remove, members))
+    removed = held.remove_all(members)
     if not held.members:
         context.delete(key)
     return removed
@@ -181,7 +179,7 @@ def zscore(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def zmscore(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], SortedSet)
-    return [None if held is None else held.maybe_score(member) for member in argv[2:]]
+    return [None] * (len(argv) - 2) if held is None else held.look_up(held.scores, argv[2:])
 
 
 _rank = partial(_zset, complexity="O(log(N)) where N is the number of members.", access="RO access")
@@ -265,7 +263,7 @@ def zscan(context: Context, argv: list[bytes]) -> Any:
         following, pairs = b"0", list(held.walk(range(len(held))))
     else:
         following, positions = scanned(held, cursor, count, whole=False)
-        pairs = [(held.scores[position], held.members[position]) for position in positions]
+        pairs = list(zip(held.pick(held.scores, positions), held.pick(held.members, positions), strict=True))
     if omits_scores:
         return [following, [member for _, member in pairs if matches is None or matches(member)]]
     found: list[bytes] = []

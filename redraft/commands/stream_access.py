@@ -39,7 +39,7 @@ def mutable_group(
     the database's change counter."""
     stream = mutable_stream(context, key, wakes=wakes)
     context.db.changes += changes
-    return stream, stream.groups[name]
+    return stream, stream.groups.changing(name)
 
 
 def touch_consumer(context: Context, key: bytes, group: Group, consumer: bytes, *, is_active: bool = True) -> None:

@@ -78,10 +78,10 @@ def xackdel(context: Context, argv: list[bytes]) -> list[int]:
         return [NOT_FOUND] * len(ids)
     numbers = list(map(strict_id, ids))
     stream = mutable_stream(context, argv[1])
-    group, before = stream.groups[argv[2]], (stream.size, len(stream))
+    changing, before = partial(stream.groups.changing, argv[2]), (stream.size, len(stream))
     # A pending entry that was already deleted from the stream counts as deleted.
     results = [
-        max(DELETED, _delete(stream, number, policy)) if group.forget(number) else NOT_FOUND for number in numbers
+        max(DELETED, _delete(stream, number, policy)) if changing().forget(number) else NOT_FOUND for number in numbers
     ]
     _report_changes(context, argv[1], stream, *before)
     return results

@@ -5,7 +5,8 @@ members takes tens of milliseconds, while recording one change takes a microseco
 temporarily switched to a subclass that records an undo action for each change, at no cost to normal execution. Undoing
 in reverse order also restores the member order, on which SPOP depends.
 
-A tracked list keeps its original blocks and copies them on write.
+A tracked list keeps its original blocks and copies them on write. A stream keeps its class, and works on forks of its
+containers.
 
 Invariant: an object is tracked exactly while `_UNDO_LOGS` has an entry for it. Its copies, and values created during
 speculation, have no entry.
@@ -24,6 +25,7 @@ from redraft.values.members import Members
 from redraft.values.paged.hash import PagedHash
 from redraft.values.set import Set
 from redraft.values.sorted_set import SortedSet, sort_key_of
+from redraft.values.stream import Stream
 from redraft.values.thresholds import Thresholds
 from redraft.values.value import AnyValue, Trackable, Undo
 
@@ -222,9 +224,12 @@ _CLASSES: dict[type, type[Trackable]] = {
 
 def maybe_track(value: AnyValue) -> bool:
     """Start tracking a value's changes if it is large and its type supports it. Returns whether it is tracked."""
-    tracked_class = _CLASSES.get(type(value))
-    if tracked_class is None or len(value) < LARGE:
+    tracked_class: type | None = _CLASSES.get(type(value))
+    if isinstance(value, Stream):
+        tracked_class = type(value)
+    elif tracked_class is None or len(value) < LARGE:
         return False
+    assert tracked_class is not None
     _UNDO_LOGS[id(value)] = [cast(Trackable, value).begin_tracking()]
     value.__class__ = tracked_class
     return True
@@ -232,7 +237,8 @@ def maybe_track(value: AnyValue) -> bool:
 
 def undo(value: AnyValue) -> None:
     """Roll back a tracked value and stop tracking it."""
-    value.__class__ = type(value).__base__  # type: ignore[assignment]
+    if not isinstance(value, Stream):
+        value.__class__ = type(value).__base__  # type: ignore[assignment]
     for each in reversed(_UNDO_LOGS.pop(id(value))):
         each()
 

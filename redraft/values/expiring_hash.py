@@ -31,6 +31,9 @@ from redraft.values.hash_snapshot import HashSnapshot
 from redraft.values.thresholds import Thresholds
 from redraft.values.value import Frozen, Payload
 
+WINDOW_FACTOR = 8
+"""Mass expiry looks at this many positions for each field that it may remove. All replicas must use the same number."""
+
 
 @codec.register
 class ExpiringHash(Hash):
@@ -73,6 +76,11 @@ class ExpiringHash(Hash):
         assert position >= 0
         self.ttls.set(position, field, deadline_ms or NO_DEADLINE)
 
+    def set_deadlines(self, fields: list[bytes], deadline_ms: int | None) -> None:
+        """Batch version of `set_deadline`."""
+        for field in fields:
+            self.set_deadline(field, deadline_ms)
+
     def set(self, field: bytes, value: bytes, limits: Thresholds) -> bool:
         """Set a field, clear its TTL, and return whether it is new."""
         if not (is_new := self.update(field, value, limits)):
@@ -103,9 +111,19 @@ class ExpiringHash(Hash):
         Hash.move(self, moves)
         self.ttls.move(moves)
 
-    def remove_expired(self, now_ms: int, limit: int) -> int:
-        """Remove up to `limit` expired fields in (deadline, field) order, as every version must. Returns the count."""
-        return self.remove_in_order(self.ttls.fields_between(0, min(limit, self.ttls.count_due(now_ms))))
+    def remove_expired(self, now_ms: int, limit: int, *, by_position: bool = False) -> int:
+        """Remove up to `limit` expired fields in (deadline, field) order, as every version must. Returns the count.
+
+        If there are more, `by_position` prefers those at the positions around the first, which share its pages. That
+        needs feature level 32.
+        """
+        fields = self.ttls.fields_between(0, min(limit, due := self.ttls.count_due(now_ms)))
+        if by_position and 0 < limit < due:
+            first = min(self.position(fields[0]), len(self) - limit)
+            times = self.times[first : first + WINDOW_FACTOR * limit]
+            near = [at for at, time_ms in enumerate(times, first) if NO_DEADLINE < time_ms <= now_ms]
+            fields = list(dict.fromkeys(self.pick(self.members, near[:limit]) + fields))[:limit]
+        return self.remove_in_order(fields)
 
     def release(self, count: int) -> int:
         """Like `Hash.release`, but also frees the deadlines."""

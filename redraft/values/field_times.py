@@ -149,6 +149,10 @@ class FieldTimes(FieldOrder):
 
     # Queries.
 
+    def times_at(self, positions: list[int]) -> list[int]:
+        """The deadlines at some positions."""
+        return list(map(self.times.__getitem__, positions))
+
     def summary(self) -> TtlSummary | None:
         """Like `summarize`, in constant time."""
         order = self._order

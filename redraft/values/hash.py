@@ -82,14 +82,28 @@ class Hash(Members):
     update = set
     """Like `set`, but keeps the field's TTL."""
 
+    def set_all(self, items: list[bytes], limits: Thresholds) -> int:
+        """Set alternating fields and values, and return the number of new fields."""
+        added = 0
+        for at in range(0, len(items), 2):
+            added += self.set(items[at], items[at + 1], limits)
+        return added
+
+    def get_all(self, fields: list[bytes]) -> list[bytes | None]:
+        """Batch version of `get`."""
+        return self.look_up(self.values, fields)
+
     def deadline(self, field: bytes) -> int | None:
         """A field's deadline; always None, except in an `ExpiringHash`."""
         return None
 
+    def deadlines(self, fields: list[bytes]) -> dict[bytes, int | None]:
+        """The `deadline` of each of `fields` that exists. An `ExpiringHash` needs a `HashView` for this."""
+        return dict.fromkeys(self.common(fields))
+
     def pairs_at(self, positions: Sequence[int]) -> list[tuple[bytes, bytes]]:
         """The fields at the given positions, with their values."""
-        fields, values = self.members, self.values
-        return [(fields[position], values[position]) for position in positions]
+        return list(zip(self.pick(self.members, positions), self.pick(self.values, positions)))  # noqa: B905
 
     def scan_pairs(self, cursor: int, count: int) -> tuple[list[tuple[bytes, bytes]], int]:
         """Like `scan`, but returns fields with their values."""
@@ -109,7 +123,7 @@ class Hash(Members):
         return True
 
     def remove_in_order(self, fields: list[bytes]) -> int:
-        """Remove existing fields, which may repeat, and return their number. A compact hash keeps its order, as a
+        """Remove fields, of which at least one exists, and return their number. A compact hash keeps its order, as a
         listpack does. Needs feature level 22."""
         members = self.members
         if self.compact and len(members) <= MAX_ORDERED_FIELDS:
@@ -120,9 +134,9 @@ class Hash(Members):
                 if self._segments or self._scan_order is not None:
                     self._on_shifted(position, fields[0])
                 return 1
-            if positions := sorted(set(map(self.position, fields)), reverse=True):
+            if positions := sorted(set(map(self.position, fields)) - {-1}, reverse=True):
                 self.move([(position, len(members) - 1) for position in positions])
-        return sum(map(self.remove, fields))
+        return self.remove_all(fields)
 
     def move(self, moves: Moves) -> None:
         """Move fields to other positions, shifting those in between."""

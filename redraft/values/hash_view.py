@@ -40,14 +40,31 @@ class HashView:
         position = self.value.position(field)
         return self.value.values[position] if position >= 0 and self._is_visible(position) else None
 
+    def get_all(self, fields: list[bytes]) -> list[bytes | None]:
+        """Batch version of `get`."""
+        positions = self.value.positions_of(fields)
+        visible = self._visible([position for position in positions if position >= 0])
+        return list(map(dict(zip(visible, self.value.pick(self.value.values, visible), strict=True)).get, positions))
+
+    def _visible(self, positions: list[int]) -> list[int]:
+        times = self.value.ttls.times_at(positions)
+        return [at for at, time_ms in zip(positions, times, strict=True) if not NO_DEADLINE < time_ms <= self.now_ms]
+
     def deadline(self, field: bytes) -> int | None:
         """A field's deadline in Unix ms, or None if it has none or is missing."""
         deadline_ms = self.value.deadline(field)
         return deadline_ms if deadline_ms is not None and deadline_ms > self.now_ms else None
 
+    def deadlines(self, fields: list[bytes]) -> dict[bytes, int | None]:
+        """The `deadline` of each of `fields` that exists."""
+        held = dict(zip(self.value.positions_of(fields), fields, strict=True))
+        held.pop(-1, None)
+        times = zip(held.values(), self.value.ttls.times_at(list(held)), strict=True)
+        return {field: time_ms or None for field, time_ms in times if not NO_DEADLINE < time_ms <= self.now_ms}
+
     def common(self, fields: list[bytes]) -> list[bytes]:
         """Those of `fields` that exist, in their original order."""
-        return [field for field in fields if field in self]
+        return list(filter(self.deadlines(fields).__contains__, fields))
 
     @property
     def compact(self) -> bool:
@@ -74,8 +91,8 @@ class HashView:
             return column
         if (len(column) - expired) * SPARSE_DIVISOR > len(column):
             return [item for item, time_ms in zip(column, ttls.times, strict=True) if not time_ms or time_ms > now_ms]
-        timed = map(self.value.position, ttls.fields_between(expired, len(ttls)))
-        return [column[position] for position in sorted([*ttls.persistent_positions(), *timed])]
+        timed = self.value.positions_of(ttls.fields_between(expired, len(ttls)))
+        return self.value.pick(column, sorted([*ttls.persistent_positions(), *timed]))
 
     def pairs_at(self, numbers: Sequence[int]) -> list[tuple[bytes, bytes]]:
         """The fields with the given numbers, and their values. Numbers are below `len`, in an unspecified order."""
@@ -92,7 +109,7 @@ class HashView:
     def scan_pairs(self, cursor: int, count: int) -> tuple[list[tuple[bytes, bytes]], int]:
         """Like `Hash.scan_pairs`. Expired fields count toward `count`, so a page may be short."""
         positions, following = self.value.scan(cursor, count)
-        return self.value.pairs_at(list(filter(self._is_visible, positions))), following
+        return self.value.pairs_at(self._visible(positions)), following
 
 
 AnyHash: TypeAlias = Hash | HashView

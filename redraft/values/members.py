@@ -15,8 +15,9 @@ Invariants (`check`): members are distinct; the index, if present, maps exactly 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import partial
+from typing import TypeVar
 
 from redraft.values.scan_order import POSITIONS, ScanOrder
 from redraft.values.sizes import bytes_for_length, list_bytes, numbers_bytes, object_bytes, strings_bytes, table_bytes
@@ -29,6 +30,8 @@ ONE_SEGMENT_MEMBERS = 16_384
 SEGMENTS = 64
 SEGMENT_SHIFT = 57
 """The high bits of a member's hash select its segment, because dicts index by the low bits."""
+
+Item = TypeVar("Item")
 
 
 class Members:
@@ -66,6 +69,25 @@ class Members:
         if self._segments:
             return member in self._segments[hash(member) >> SEGMENT_SHIFT & self._mask]
         return member in self.members
+
+    def positions_of(self, others: list[bytes]) -> list[int]:
+        """Batch version of `position`."""
+        return list(map(self.position, others))
+
+    def pick(self, column: Sequence[Item], positions: Sequence[int]) -> list[Item]:
+        """The items at some positions of `members`, or of a list that is parallel to it."""
+        return [column[position] for position in positions]
+
+    def look_up(self, column: Sequence[Item], others: list[bytes]) -> list[Item | None]:
+        """The item of a parallel list for each of `others`, or None if it is not a member."""
+        return [column[position] if position >= 0 else None for position in map(self.position, others)]
+
+    def has_any(self, others: list[bytes]) -> bool:
+        """Whether any of `others` is a member."""
+        for other in others:  # noqa: SIM110 (see `has_all`)
+            if self.position(other) >= 0:
+                return True
+        return False
 
     def has_all(self, others: list[bytes]) -> bool:
         """Whether all of `others` are members."""
@@ -141,6 +163,14 @@ class Members:
         if self._scan_order is not None:
             self._scan_order.discard(member, position, last, len(members))
         return position
+
+    def remove(self, member: bytes) -> bool:
+        """Remove a member with all that the type holds for it, and return whether it existed."""
+        return self.discard(member) >= 0
+
+    def remove_all(self, others: list[bytes]) -> int:
+        """Batch version of `remove`. Returns the number removed."""
+        return sum(map(self.remove, others))
 
     def undo_discard(self, member: bytes, position: int) -> None:
         """Undo the `discard` that returned `position`. Later changes must have been undone already."""

@@ -36,6 +36,11 @@ def scan_position(member: bytes) -> int:
     return crc32(member) or 1
 
 
+def scan_positions(members: list[bytes]) -> list[int]:
+    """Batch version of `scan_position`."""
+    return [checksum or 1 for checksum in map(crc32, members)]
+
+
 class ScanOrder:
     """Members indexed by scan position. The owning collection reports every change."""
 

@@ -45,15 +45,20 @@ class Set(Members):
             self.compact = False
         return True
 
-    def remove(self, member: bytes) -> bool:
-        """Remove a member and return whether it existed."""
-        return self.discard(member) >= 0
+    def add_all(self, members: list[bytes], limits: Thresholds) -> None:
+        """Batch version of `add`."""
+        for member in members:
+            self.add(member, limits)
 
     def pop(self, position: int) -> bytes:
         """Remove the member at a position."""
         member = self.members[position]
         self.discard(member)
         return member
+
+    def pop_all(self, positions: list[int]) -> list[bytes]:
+        """Batch version of `pop`. Each position counts among the members that then remain."""
+        return list(map(self.pop, positions))
 
     def in_reply_order(self, members: list[bytes]) -> list[bytes]:
         """Order some of this set's members as Redis does: ascending for an intset, otherwise as given."""

@@ -220,6 +220,11 @@ class SortedSet(Members):
             self.scores[position] = score
         return False
 
+    def put_all(self, pairs: list[Pair], limits: Thresholds) -> None:
+        """Batch version of `put`."""
+        for score, member in pairs:
+            self.put(member, score, limits)
+
     def remove(self, member: bytes) -> bool:
         """Remove a member and return whether it existed. O(log n)."""
         position = self.position(member)
@@ -338,13 +343,13 @@ class SortedSet(Members):
         """Iterate over the pairs with scores in [`low`, `high`). Any change invalidates the iterator."""
         return self.walk(range(self._before(low), self._before(high)))
 
-    def remove_span(self, span: range) -> list[Pair]:
-        """Remove and return the pairs of a span, in order."""
-        gone = []
-        for sort_key in self._order.take(span.start, span.stop):
-            member = sort_key[SCORE_BYTES:]
-            gone.append((self._forget(member), member))
-        return gone
+    def remove_span(self, span: range) -> None:
+        """Remove the members of a span."""
+        self._forget_all([sort_key[SCORE_BYTES:] for sort_key in self._order.take(span.start, span.stop)])
+
+    def _forget_all(self, members: list[bytes]) -> None:
+        for member in members:
+            self._forget(member)
 
     # Whole-collection operations.
 

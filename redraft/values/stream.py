@@ -21,14 +21,14 @@ import msgspec
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CorruptDataError
 from redraft.values import codec
+from redraft.values.group_table import GroupTable
 from redraft.values.parts import part, part_pieces, parts
 from redraft.values.pending import PENDING_ENTRY_BYTES, Pending, within
-from redraft.values.sizes import strings_bytes, table_bytes
 from redraft.values.stream_groups import FrozenGroup, Group
 from redraft.values.stream_node import ID_BYTES, MAX_ID, Fields, Node
 from redraft.values.stream_producers import Producers
 from redraft.values.thresholds import Thresholds
-from redraft.values.value import Payload
+from redraft.values.value import Payload, Undo
 
 VERSION, REDIS_8_VERSION = 1, 2
 SLICE_PENDING = 100
@@ -58,6 +58,10 @@ class Stream:
     type_name: ClassVar[bytes] = b"stream"
     tag: ClassVar[int] = codec.TAG_STREAM
 
+    _tracked: ClassVar[tuple[str, ...]] = (
+        "_nodes_bytes", "entries_added", "groups", "last_id", "max_deleted_id", "nodes", "producers", "size",
+    )  # fmt: skip
+
     def __init__(self) -> None:
         self.epoch = object()
         """Nodes with another epoch are shared with a copy, and are copied before they are changed."""
@@ -70,12 +74,12 @@ class Stream:
         """The highest id deleted by XDEL."""
         self.entries_added = 0
         """Entries ever added."""
-        self.groups: dict[bytes, Group] = {}
+        self.groups = GroupTable()
         self.producers: Producers | None = None
         """None until idempotent XADD is used or configured."""
 
     def __len__(self) -> int:
-        return self.size + sum(map(len, self.groups.values())) + len(self.producers or ())
+        return self.size + self.groups.totals().pending + len(self.producers or ())
 
     @property
     def has_redis_8_state(self) -> bool:
@@ -242,8 +246,8 @@ class Stream:
 
     def delete_references(self, number: int) -> None:
         """Remove an id from the pending entries of all groups."""
-        for group in self.groups.values():
-            group.forget(number)
+        for name in [name for name, group in self.groups.items() if number in group.pending]:
+            self.groups.changing(name).forget(number)
 
     def claimable(self, group: Group, delivered_by_ms: int) -> Iterator[Entry]:
         """A group's pending entries that still exist and were last delivered by a given time, oldest delivery first."""
@@ -290,8 +294,19 @@ class Stream:
 
     def allocations(self) -> int:
         """Redis's estimate of its allocations, which takes the first group as typical."""
-        pending = [len(group.pending) for group in self.groups.values()]
-        return len(self.nodes) + (len(pending) * (1 + pending[0]) if pending else 0)
+        return len(self.nodes) + len(self.groups) * (1 + len(next(iter(self.groups.values()), ())))
+
+    def begin_tracking(self) -> Undo:
+        """Switch to forks of all containers, and return a function that restores the originals."""
+        saved = [(name, getattr(self, name)) for name in self._tracked]
+        self.nodes, self.groups = cast("list[Node]", self._shared_nodes()), self.groups.fork()
+        self.producers = None if self.producers is None else self.producers.fork()
+
+        def restore() -> None:
+            for name, original in saved:
+                setattr(self, name, original)
+
+        return restore
 
     def release(self, count: int) -> int:
         """Free about `count` entries of a discarded stream and return the number freed."""
@@ -300,9 +315,8 @@ class Stream:
             gone = len(self.nodes.pop().ids)
             self.size -= gone
             freed += gone
-        for name, group in list(self.groups.items()):
-            if freed >= count:
-                break
+        while self.groups and freed < count:
+            group = self.groups.changing(name := next(iter(self.groups)))
             freed += group.release(count - freed)
             if not len(group):
                 del self.groups[name]
@@ -337,7 +351,7 @@ class Stream:
         """A copy of all but the entries."""
         clone = Stream()
         clone.last_id, clone.max_deleted_id, clone.entries_added = self.last_id, self.max_deleted_id, self.entries_added
-        clone.groups = {name: group.copy() for name, group in self.groups.items()}
+        clone.groups = GroupTable({name: group.copy() for name, group in self.groups.items()})
         clone.producers = None if self.producers is None else self.producers.copy()
         return clone
 
@@ -367,7 +381,7 @@ class Stream:
             node.epoch = self.epoch
         self.add_nodes(other.nodes)
         for name, group in other.groups.items():
-            self.groups[name].join(group)
+            self.groups.changing(name).join(group)
         if self.producers is not None:
             for producer, records in other.producers or ():
                 self.producers.adopt(producer, records)
@@ -424,10 +438,8 @@ class Stream:
         return b"stream"
 
     def memory_bytes(self) -> int:
-        """Memory usage. Linear in the number of groups."""
-        size = STREAM_BYTES + self._nodes_bytes + table_bytes(self.groups)
-        if self.groups:
-            size += strings_bytes(self.groups) + sum([each.memory_bytes() for each in self.groups.values()])
+        """Memory usage."""
+        size = STREAM_BYTES + self._nodes_bytes + self.groups.memory_bytes()
         return size if self.producers is None else size + self.producers.memory_bytes()
 
     def check(self) -> None:
@@ -445,8 +457,7 @@ class Stream:
         # Not `low.last`: XSETID may go back below an entry that was deleted.
         assert all(low.ids[-1] < high.first for low, high in zip(self.nodes, self.nodes[1:], strict=False))
         assert self.top_id <= self.last_id <= MAX_ID
-        for group in self.groups.values():
-            group.check()
+        self.groups.check()
         if self.producers is not None:
             self.producers.check()
 

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from sortedcontainers import SortedList
 
+from redraft.values.overlay import overlay
 from redraft.values.pending import Chunk, Pending, PendingEntries
 from redraft.values.sizes import NUMBER_BYTES, string_bytes, strings_bytes
 
@@ -36,9 +37,12 @@ class Group:
     """A consumer group. Its length is the number of its pending entries."""
 
     __slots__ = (
-        "_names", "_names_bytes", "active_ms", "entries_read", "last_id", "last_order", "owned", "pending", "polled_ms",
-        "seen_ms",
+        "_names", "_names_bytes", "_unshared", "active_ms", "entries_read", "last_id", "last_order", "owned", "pending",
+        "polled_ms", "seen_ms",
     )  # fmt: skip
+
+    paged_consumers = 0
+    """The number of consumers that are in pages."""
 
     def __init__(self, last_id: int, entries_read: int | None = None) -> None:
         self.last_id = last_id
@@ -58,6 +62,8 @@ class Group:
         """The counter for `Pending.order`."""
         self.owned: dict[bytes | None, SortedList[int]] = {}
         """The ids of each consumer's pending entries. A consumer that never had one is not in it."""
+        self._unshared: set[bytes | None] | None = None
+        """After a copy, the consumers whose lists it does not have too."""
 
     def __len__(self) -> int:
         return len(self.pending)
@@ -173,11 +179,16 @@ class Group:
         if old is not None:
             if old.consumer == pending.consumer:
                 return
-            self.owned[old.consumer].remove(number)
-        owned = self.owned.get(pending.consumer)
-        if owned is None:
-            owned = self.owned[pending.consumer] = SortedList()
-        owned.add(number)
+            self._own(old.consumer).remove(number)
+        self._own(pending.consumer).add(number)
+
+    def _own(self, consumer: bytes | None) -> SortedList[int]:
+        owned = self.owned.get(consumer)
+        if owned is None or (self._unshared is not None and consumer not in self._unshared):
+            owned = self.owned[consumer] = SortedList(owned)
+            if self._unshared is not None:
+                self._unshared.add(consumer)
+        return owned
 
     def next_order(self) -> int:
         """A `Pending.order` above all earlier ones."""
@@ -197,7 +208,7 @@ class Group:
         old = self.pending.pop(number)
         if old is None:
             return False
-        self.owned[old.consumer].remove(number)
+        self._own(old.consumer).remove(number)
         return True
 
     # Copies.
@@ -206,7 +217,16 @@ class Group:
         """Return an independent copy."""
         clone = self.without_pending()
         clone.pending = self.pending.copy()
-        clone.owned = {consumer: ids.copy() for consumer, ids in self.owned.items()}
+        clone.owned, clone._unshared, self._unshared = self.owned.copy(), set(), set()
+        return clone
+
+    def fork(self) -> Group:
+        """A copy for speculation, which visits no consumer. It is valid only while the original does not change."""
+        clone = self.bare()
+        clone.__class__, clone.pending = type(self), self.pending.copy()
+        clone.seen_ms, clone.polled_ms, clone.active_ms = map(overlay, self.times())
+        clone._names, clone._names_bytes = overlay(self._names), self._names_bytes
+        clone.owned, clone._unshared = overlay(self.owned), set()
         return clone
 
     def bare(self) -> Group:

@@ -17,6 +17,7 @@ from itertools import islice, takewhile
 
 from xxhash import xxh3_128_intdigest
 
+from redraft.values.overlay import overlay
 from redraft.values.sizes import string_bytes, strings_bytes
 from redraft.values.stream_node import MASK64, Fields
 from redraft.values.thresholds import DEFAULT_DURATION_S, DEFAULT_SIZE
@@ -172,6 +173,12 @@ class Producers:
         clone = Producers(*self.header)
         clone._records, clone._size, clone._strings_bytes = self._records.copy(), self._size, self._strings_bytes
         self._unshared.clear()
+        return clone
+
+    def fork(self) -> Producers:
+        """See `Group.fork`."""
+        clone = Producers(*self.header)
+        clone._records, clone._size, clone._strings_bytes = overlay(self._records), self._size, self._strings_bytes
         return clone
 
     def portion(self, start: int, end: int) -> Producers:

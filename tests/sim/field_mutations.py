@@ -21,5 +21,5 @@ FIELD_MUTATIONS = (
     _bug("persistent-fields-expire", "a hash ends with its last field TTL although it has persistent fields",
          ("values/field_times.py", "count == len(self.times)", "True")),
     _bug("unexpired-fields-removed", "expiry also removes fields whose deadline has not passed",
-         ("commands/hash_access.py", "(self.now_ms, limit)", "(self.now_ms + 9000, limit)")),
+         ("commands/hash_access.py", "(self.now_ms, limit,", "(self.now_ms + 9000, limit,")),
 )  # fmt: skip

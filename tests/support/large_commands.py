@@ -25,17 +25,22 @@ _TEMPLATES = {
     " | LPOS {key} {member} RANK -{one} COUNT {few} | LPOS {key} {member} COUNT 0 MAXLEN {number}"
     " | LMOVE {key} {key} LEFT RIGHT | SORT {key} ALPHA LIMIT {number} 5 | LMPOP 2 a b RIGHT COUNT {one}",
     "hash": "HSET {key} {pairs} | HSET {key} {member} {number} | HDEL {key} {some} | HGET {key} {member}"
+    " | HDEL {key} {members} | HMGET {key} {many} | HTTL {key} FIELDS 12 {many}"
     " | HMGET {key} {some} | HINCRBY {key} {member} 1 | HGETALL {key} | HKEYS {key} | HVALS {key} | HLEN {key}"
     " | HRANDFIELD {key} {signed} WITHVALUES | HRANDFIELD {key} {number} | HSCAN {key} {cursor} COUNT {one}",
     "expiring hash": "HSET {key} {pairs} | HSETEX {key} PX {number}1 FIELDS 2 {member} 1 {member} 2 | HDEL {key} {some}"
     " | HPEXPIRE {key} {number}0 FIELDS 3 {some} | HPEXPIRE {key} {number} FIELDS 3 {some} | HLEN {key}"
+    " | HDEL {key} {many} | HPEXPIRE {key} {number}0 GT FIELDS 12 {many} | HGETEX {key} PX {number} FIELDS 12 {many}"
+    " | HSETEX {key} PX 1{number} FIELDS 6 {many} | HPERSIST {key} FIELDS 12 {many} | HMGET {key} {many}"
     " | HPERSIST {key} FIELDS 3 {some} | HPTTL {key} FIELDS 3 {some} | HGETALL {key} | HGETDEL {key} FIELDS 3 {some}"
     " | HRANDFIELD {key} {signed} WITHVALUES | HSCAN {key} {cursor} COUNT {one} | HSET {key} {member} {number}",
     "set": "SADD {key} {members} | SADD {key} {number} {number} | SREM {key} {some} | SPOP {key} | SPOP {key} {few}"
+    " | SREM {key} {members} | SMISMEMBER {key} {many} | SPOP {key} 1{one}"
     " | SMISMEMBER {key} {some} | SRANDMEMBER {key} {signed} | SRANDMEMBER {key} {number} | SMEMBERS {key}"
     " | SSCAN {key} {cursor} COUNT {one} | SMOVE {key} {key} {member} | SINTER a b | SUNION a b | SDIFF {key} {key}"
     " | SINTERCARD 2 a b | SUNIONSTORE {key} a b | SDIFFSTORE c a b | SINTERSTORE c a b | SPOP {key} {number}",
     "sorted set": "ZADD {key} {scored} | ZADD {key} {scored} | ZINCRBY {key} {signed} {member} | ZREM {key} {some}"
+    " | ZREM {key} {members} | ZMSCORE {key} {many} | ZADD {key} GT CH {scored} | ZPOPMAX {key} 1{one}"
     " | ZRANK {key} {member} WITHSCORE | ZRANGE {key} {index} {index} REV WITHSCORES | ZMSCORE {key} {some}"
     " | ZRANGEBYSCORE {key} ({number} +inf LIMIT {few} {few} | ZCOUNT {key} {few} {number} | ZPOPMIN {key} {few}"
     " | ZPOPMAX {key} | ZREMRANGEBYRANK {key} {few} {few} | ZREMRANGEBYSCORE {key} {few} {number}"
@@ -83,6 +88,7 @@ class LargeCommands:
             "text": lambda: random.randbytes(random.randint(1, 200)).hex(),
             "id": lambda: f"{NOW_MS + self._step // 2}-{self._step % 2}",
             "old": lambda: f"{NOW_MS + random.randint(0, self._step) // 2}-{random.randrange(2)}",
+            "many": lambda: " ".join(["{member}"] * 12).format_map(self),
             "some": lambda: "{member} {member} {member}".format_map(self),
             "members": lambda: self._repeated("{member}"),
             "pairs": lambda: self._repeated("{member} {number}"),

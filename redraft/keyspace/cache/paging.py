@@ -43,8 +43,8 @@ def _convert(database: CachedDatabase, key: bytes, value: AnyValue) -> None:
     if not isinstance(value, Paged):
         new = maybe_paged(value, database.cold_store.pages.store)
     elif value.needs_repaging():
-        new = cast(AnyValue, repaged := value.copy())
-        repaged.repage()
+        value.repage()
+        new = cast(AnyValue, value)
     else:
         new = value.to_plain()
     if new is not None:
@@ -67,5 +67,5 @@ def replace(database: CachedDatabase, key: bytes, new: Stored) -> None:
         footprint.measure(key, new)
     database.dirty.add(key)
     database.dirty_strings.pop(key, None)
-    if not isinstance(new, Cold):
+    if not isinstance(new, Cold) and new is not old:
         database.lazy_free.retire(old, objects=0)

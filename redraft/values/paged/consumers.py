@@ -7,7 +7,7 @@ from typing import Any, Self, cast
 
 from redraft.values.paged.pending import PagedGroup, PagedPending
 from redraft.values.paged.tables import Table, Tables
-from redraft.values.pages.paged import TreeOpener
+from redraft.values.pages.paged import TreeOpener, trees_bytes
 from redraft.values.pages.store import PageStore
 from redraft.values.pages.tree import Tree
 from redraft.values.pending import Chunk
@@ -69,6 +69,10 @@ class CrowdedGroup(PagedGroup):
         """The size of the consumers' names and times."""
         return self._tables.rows.size_bytes
 
+    @property
+    def paged_consumers(self) -> int:  # type: ignore[override]
+        return len(self.seen_ms)
+
     def consumers(self) -> Iterator[bytes]:
         return cast(Table, self.seen_ms).sorted_keys()
 
@@ -91,11 +95,13 @@ class CrowdedGroup(PagedGroup):
     def copy(self) -> Self:
         return self._with(self, self._paged.copy(), self._tables.copy(), *map(len, self.times()))
 
+    fork = copy
+
     def freeze(self) -> FrozenGroup:
         return FrozenGroup(clone := self.copy(), [cast(Chunk, clone.pending)])
 
     def memory_bytes(self) -> int:
-        return GROUP_BYTES
+        return GROUP_BYTES + trees_bytes(self.trees())
 
     def check(self) -> None:
         super().check()

@@ -160,13 +160,13 @@ def _apply_to_stream(value: Any, edit: Edit) -> None:
         case AddNode(node):
             value.insert_node(decode_node(node))
         case AddPending(group, record):
-            value.groups[group].assign(int.from_bytes(record[:ID_BYTES]), state_of(record))
+            value.groups.changing(group).assign(int.from_bytes(record[:ID_BYTES]), state_of(record))
         case RemovePending(group, number):
-            value.groups[group].forget(int.from_bytes(number))
+            value.groups.changing(group).forget(int.from_bytes(number))
         case SetTime(group, table, consumer, time_ms, is_last):
-            value.groups[group].set_time(table, consumer, time_ms, is_last=is_last)
+            value.groups.changing(group).set_time(table, consumer, time_ms, is_last=is_last)
         case RemoveTime(group, table, consumer):
-            value.groups[group].remove_time(table, consumer)
+            value.groups.changing(group).remove_time(table, consumer)
         case SetProducer(producer, records, is_last):
             if is_last:
                 value.producers.discard(producer)

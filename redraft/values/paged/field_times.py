@@ -11,7 +11,7 @@ from __future__ import annotations
 import struct
 from bisect import bisect_right
 from collections.abc import Iterator
-from itertools import repeat
+from itertools import repeat, starmap
 from typing import Any, Self
 
 from redraft.values.field_times import (
@@ -133,6 +133,29 @@ class PagedFieldTimes(FieldOrder):
         first_ms, last_ms = self.ends_ms
         if (old_ms and old_ms in self.ends_ms) or (deadline_ms and not first_ms <= deadline_ms <= last_ms):
             self._find_ends()
+
+    def times_at(self, positions: list[int]) -> list[int]:
+        entries = self.times.entries.first_from_each([_ENTRY.pack(position, 0) for position in sorted(positions)])
+        found = dict(map(_ENTRY.unpack, filter(None, entries)))
+        return [found.get(position, NO_DEADLINE) for position in positions]
+
+    def set_all(self, fields: dict[int, bytes], deadline_ms: int) -> None:
+        """Batch version of `set`, for fields by position."""
+        old = [each for each in zip(fields, self.times_at(list(fields)), strict=True) if each[1]]
+        new = [(position, deadline_ms) for position in fields] if deadline_ms else []
+        self.times.entries.change(*[list(starmap(_ENTRY.pack, side)) for side in (old, new)])
+        self._order.change(*[[sort_key(time_ms, fields[at]) for at, time_ms in side] for side in (old, new)])
+        if old or new:
+            self._find_ends()
+
+    def remove_all(self, fields: dict[int, bytes], moves: dict[int, int]) -> None:
+        """Batch version of `remove`, for fields by position. `moves` has the position that fills each gap."""
+        self.set_all(fields, NO_DEADLINE)
+        moved = [each for each in zip(moves, self.times_at(list(moves.values())), strict=True) if each[1]]
+        self.times.entries.change(
+            [_ENTRY.pack(moves[gap], time_ms) for gap, time_ms in moved], list(starmap(_ENTRY.pack, moved))
+        )
+        self.times.count -= len(fields)
 
     def _find_ends(self) -> None:
         order = self._order

@@ -9,15 +9,16 @@ from typing import Any, Self, cast
 
 from redraft.values import slices
 from redraft.values.expiring_hash import ExpiringHash
-from redraft.values.field_times import FieldTimes, little_endian
+from redraft.values.field_times import NO_DEADLINE, FieldTimes, little_endian
 from redraft.values.hash import Hash
 from redraft.values.paged.field_times import PagedFieldTimes
-from redraft.values.paged.members import PagedMembers, column, tree_of
+from redraft.values.paged.members import BULK_MEMBERS, PagedMembers, column, tree_of
 from redraft.values.pages.kinds import STRINGS
 from redraft.values.pages.paged import TreeOpener
 from redraft.values.pages.store import PageStore
 from redraft.values.pages.tree import Tree
 from redraft.values.sizes import STRING_BYTES
+from redraft.values.thresholds import Thresholds
 from redraft.values.value import Frozen
 
 ENCODED_TIMES = 4096
@@ -26,7 +27,7 @@ ENCODED_TIMES = 4096
 class PagedHash(PagedMembers, Hash):
     """The paged form of a `Hash`."""
 
-    __slots__ = ("index",)
+    __slots__ = ("_cursors", "index")
 
     plain_member_bytes = 160
 
@@ -35,6 +36,24 @@ class PagedHash(PagedMembers, Hash):
         self.ttls = cast(FieldTimes, PagedFieldTimes.empty(self.index.store, len(self)))
         self.__class__ = PagedExpiringHash
         return cast(PagedExpiringHash, self)
+
+    def set_all(self, items: list[bytes], limits: Thresholds) -> int:
+        if self.compact or len(items) < 2 * BULK_MEMBERS:
+            return super().set_all(items, limits)
+        latest = dict(zip(items[::2], items[1::2], strict=True))
+        replaced = dict(zip(self.positions_of(list(latest)), latest, strict=True))
+        replaced.pop(-1, None)
+        self._on_replacing(replaced, len(latest) - len(replaced))
+        tree_of(self.values).assign({position: latest.pop(field) for position, field in replaced.items()})
+        self.extend(list(latest))
+        self.values += latest.values()
+        return len(latest)
+
+    def _on_replacing(self, fields: dict[int, bytes], added: int) -> None:
+        """Called before the fields at some positions get new values, and others are appended."""
+
+    def _columns(self) -> list[Tree[Any]]:
+        return [tree_of(self.values), *super()._columns()]
 
     def fields_bytes(self, count: int) -> int:
         """About the memory usage of a reply with this many fields, without their values."""
@@ -79,6 +98,17 @@ class PagedExpiringHash(PagedHash, ExpiringHash):
     @property
     def paged_ttls(self) -> PagedFieldTimes:
         return cast(PagedFieldTimes, self.ttls)
+
+    def set_deadlines(self, fields: list[bytes], deadline_ms: int | None) -> None:
+        self.paged_ttls.set_all(dict(zip(self.positions_of(fields), fields, strict=True)), deadline_ms or NO_DEADLINE)
+
+    def _on_replacing(self, fields: dict[int, bytes], added: int) -> None:
+        self.paged_ttls.set_all(fields, NO_DEADLINE)
+        self.paged_ttls.times.count += added
+
+    def _close_gaps(self, positions: list[int], members: list[bytes], moves: dict[int, int]) -> None:
+        self.paged_ttls.remove_all(dict(zip(positions, members, strict=True)), moves)
+        super()._close_gaps(positions, members, moves)
 
     def freeze(self) -> Frozen:
         return _FrozenExpiringHash(super().freeze(), self.paged_ttls.copy())

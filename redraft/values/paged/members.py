@@ -3,24 +3,35 @@
 Members keep the positions that they have in the plain form, so SPOP picks the same ones, and a new member goes to the
 last page. An index entry is 8 bytes: the member's scan position (`values.scan_order`) and then its position. The index
 thus serves both lookups and scans, and a load in random order rewrites only its small pages.
+
+Bulk operations sort their members by page, once for each tree.
+
+The order of scan positions is unrelated to that of the pages. So the scan of a long collection descends through the
+members' positions instead, which misses none, because a member only ever moves down. That holds only within one value
+on one replica. Each therefore draws a random range of cursors, and a cursor from elsewhere begins the scan again. The
+second time it continues by scan position, which is valid everywhere, so every scan ends.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, Self, cast
 
-from redraft.values.members import Members
+from redraft.values.members import Item, Members
 from redraft.values.pages.kinds import SORTED_INTEGERS, STRINGS, Kind
 from redraft.values.pages.paged import Paged, TreeOpener
 from redraft.values.pages.sorted_tree import SortedTree
 from redraft.values.pages.store import PageStore
 from redraft.values.pages.tree import Tree
-from redraft.values.scan_order import POSITIONS, scan_position
+from redraft.values.scan_order import INDEXED_MEMBERS, POSITIONS, scan_position, scan_positions
 
 POSITION_BITS = 32
 POSITION_MASK = (1 << POSITION_BITS) - 1
+BULK_MEMBERS = 8
+"""Fewer members are handled one by one, which is faster than sorting them by page."""
+MAX_CURSOR = 1 << 53
+"""JavaScript clients hold a cursor in a float."""
 
 
 def column(store: PageStore, kind: Kind[Any], items: Iterable[Any]) -> Any:
@@ -30,7 +41,7 @@ def column(store: PageStore, kind: Kind[Any], items: Iterable[Any]) -> Any:
     return tree
 
 
-def tree_of(items: list[Any]) -> Tree[Any]:
+def tree_of(items: Sequence[Any]) -> Tree[Any]:
     """The tree behind such a list."""
     return cast("Tree[Any]", items)
 
@@ -39,13 +50,33 @@ def _entry(member: bytes, position: int) -> int:
     return scan_position(member) << POSITION_BITS | position
 
 
+def _entries(members: list[bytes], positions: Iterable[int]) -> list[int]:
+    pairs = zip(scan_positions(members), positions, strict=True)
+    return [scanned << POSITION_BITS | position for scanned, position in pairs]
+
+
+def _moves_for(removed: list[int], count: int) -> dict[int, int]:
+    """Follow the removal of some of `count` positions, one by one. Returns the position whose member ends up in each
+    remaining gap."""
+    sources: dict[int, int] = {}
+    moved_to: dict[int, int] = {}
+    for position in removed:
+        gap, count = moved_to.pop(position, position), count - 1
+        last = sources.pop(count, count)
+        if gap != count:
+            sources[gap], moved_to[last] = last, gap
+    return sources
+
+
 class PagedMembers(Paged, Members):
-    """Subclasses declare the slot `index`, and add the trees that are parallel to `members`."""
+    """Subclasses declare the slots `index` and `_cursors`, and add the trees that are parallel to `members`."""
 
     if not TYPE_CHECKING:
         __slots__ = ()
 
     index: SortedTree[int]
+    _cursors: range
+    """The cursors that scans in storage order may have been given: two for each position."""
 
     def __len__(self) -> int:
         return self.index.root.count
@@ -61,19 +92,45 @@ class PagedMembers(Paged, Members):
     def __contains__(self, member: bytes) -> bool:
         return self.position(member) >= 0
 
+    def positions_of(self, others: list[bytes]) -> list[int]:
+        if len(others) < BULK_MEMBERS:
+            return list(map(self.position, others))
+        scanned = scan_positions(others)
+        entries = self.index.first_from_each([each << POSITION_BITS for each in sorted(scanned)])
+        first_at = {entry >> POSITION_BITS: entry & POSITION_MASK for entry in entries if entry is not None}
+        positions = [first_at.get(each, -1) for each in scanned]
+        held = iter(tree_of(self.members).at([position for position in positions if position >= 0]))
+        return [
+            position if position < 0 or next(held) == other else self.position(other)  # a collision
+            for position, other in zip(positions, others, strict=True)
+        ]
+
+    def pick(self, column: Sequence[Item], positions: Sequence[int]) -> list[Item]:
+        return tree_of(column).at(positions)
+
+    def look_up(self, column: Sequence[Item], others: list[bytes]) -> list[Item | None]:
+        positions = self.positions_of(others)
+        found = iter(self.pick(column, [position for position in positions if position >= 0]))
+        return [next(found) if position >= 0 else None for position in positions]
+
+    def has_any(self, others: list[bytes]) -> bool:
+        return others[0] in self or max(self.positions_of(others[1:]), default=-1) >= 0
+
+    def has_all(self, others: list[bytes]) -> bool:
+        return others[0] in self and min(self.positions_of(others[1:]), default=0) >= 0
+
     def common(self, others: list[bytes]) -> list[bytes]:
-        return [other for other in others if self.position(other) >= 0]
+        return [other for other, position in zip(others, self.positions_of(others), strict=True) if position >= 0]
 
     def lacking(self, others: list[bytes]) -> list[bytes]:
-        return [other for other in others if self.position(other) < 0]
+        return [other for other, position in zip(others, self.positions_of(others), strict=True) if position < 0]
 
     def append(self, member: bytes) -> None:
         self.index.add(_entry(member, self.index.root.count))
         self.members.append(member)
 
     def extend(self, members: list[bytes]) -> None:
-        for position, member in enumerate(members, len(self)):
-            self.index.add(_entry(member, position))
+        self.index.change([], _entries(members, range(len(self), len(self) + len(members))))
         self.members += members
 
     def discard(self, member: bytes) -> int:
@@ -87,7 +144,47 @@ class PagedMembers(Paged, Members):
             index.add(_entry(last, position))
         return position
 
+    def remove_all(self, others: list[bytes]) -> int:
+        if len(others) < BULK_MEMBERS:
+            return super().remove_all(others)
+        found = dict(zip(self.positions_of(others), others, strict=True))
+        found.pop(-1, None)
+        self._remove_at(list(found), list(found.values()))
+        return len(found)
+
+    def _remove_at(self, positions: list[int], members: list[bytes]) -> None:
+        """Remove distinct members, leaving the order that `discard` would."""
+        self._close_gaps(positions, members, _moves_for(positions, len(self)))
+
+    def _close_gaps(self, positions: list[int], members: list[bytes], moves: dict[int, int]) -> None:
+        count, sources = len(self) - len(positions), sorted(moves.values())
+        gaps = sorted(moves, key=moves.__getitem__)
+        for tree in self._columns():
+            moved = tree.at(sources)
+            tree.delete(count, len(tree))
+            tree.assign(dict(zip(gaps, moved, strict=True)))
+        self.index.change(_entries(members + moved, positions + sources), _entries(moved, gaps))
+
+    def _columns(self) -> list[Tree[Any]]:
+        """The trees that have an item for each position, with that of the members last."""
+        return [tree_of(self.members)]
+
     def scan(self, cursor: int, count: int) -> tuple[list[int], int]:
+        if cursor in self._cursors:
+            end, has_restarted = divmod(cursor - self._cursors.start, 2)
+        elif len(self) > INDEXED_MEMBERS and (not cursor or (cursor >= POSITIONS and not cursor & 1)):
+            end, has_restarted = len(self), cursor > 0
+        else:
+            return self._scan_index(cursor, count)
+        end = min(end, len(self))
+        start = max(0, end - count)
+        first = self._cursors.start or 2 * self.index.store.cache.random.randrange(
+            POSITIONS, MAX_CURSOR // 2 - POSITIONS
+        )
+        self._cursors = range(first, max(self._cursors.stop, first + 2 * end))
+        return list(range(start, end)), start and first + 2 * start + has_restarted
+
+    def _scan_index(self, cursor: int, count: int) -> tuple[list[int], int]:
         found: list[int] = []
         entries = self.index.items_from((cursor if cursor < POSITIONS else 0) << POSITION_BITS)
         for scanned, same in groupby(entries, lambda entry: entry >> POSITION_BITS):
@@ -98,11 +195,12 @@ class PagedMembers(Paged, Members):
         return found, 0
 
     def _on_shifted(self, start: int, removed: bytes | None = None) -> None:
+        self._cursors = range(0)
         self._build_index(self.index.store)
 
     def _build_index(self, store: PageStore) -> None:
         self.index = SortedTree(store, SORTED_INTEGERS)
-        self.index.extend(sorted(map(_entry, self.members, range(len(self.members)))))
+        self.index.extend(sorted(_entries(self.members[:], range(len(self.members)))))
 
     # The form.
 
@@ -110,7 +208,7 @@ class PagedMembers(Paged, Members):
     def _of(cls, members: Any, *, compact: bool) -> Self:
         value = cls.__new__(cls)
         Members.__init__(value, None, compact)
-        value.members = members
+        value.members, value._cursors = members, range(0)
         return value
 
     @classmethod
@@ -122,7 +220,12 @@ class PagedMembers(Paged, Members):
 
     def copy(self) -> Self:
         clone = self._of(tree_of(self.members).share(), compact=self.compact)
-        clone.index = self.index.share()
+        clone.index, clone._cursors = self.index.share(), self._cursors
+        return clone
+
+    def duplicate(self) -> Self:
+        clone = super().duplicate()
+        clone._cursors = range(0)
         return clone
 
     def trees(self) -> list[Tree[Any]]:

@@ -18,7 +18,7 @@ from itertools import islice, takewhile
 from typing import Any, Self, cast
 
 from redraft.values.pages.kinds import SORTED_STRINGS
-from redraft.values.pages.paged import TreeOpener
+from redraft.values.pages.paged import TreeOpener, trees_bytes
 from redraft.values.pages.sorted_tree import SortedTree
 from redraft.values.pages.store import PageStore
 from redraft.values.pages.tree import Tree
@@ -244,8 +244,7 @@ class PagedGroup(Group):
         return FrozenGroup(self.without_pending(), [cast(Chunk, self._paged.copy())])
 
     def memory_bytes(self) -> int:
-        """The memory of the consumers."""
-        return self._consumers_bytes()
+        return self._consumers_bytes() + trees_bytes(self.trees())
 
     def check(self) -> None:
         assert len({len(tree) for tree in self._paged.trees()}) == 1

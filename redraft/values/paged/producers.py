@@ -10,7 +10,7 @@ from itertools import groupby, takewhile
 from typing import Any, Self
 
 from redraft.values.paged.tables import Table, Tables, table_of
-from redraft.values.pages.paged import TreeOpener
+from redraft.values.pages.paged import TreeOpener, trees_bytes
 from redraft.values.pages.store import PageStore
 from redraft.values.pages.tree import Tree
 from redraft.values.stream_producers import EMPTY_BYTES, RECLAIMED_PRODUCERS, Producers, Records
@@ -105,6 +105,8 @@ class PagedProducers(Producers):
     def copy(self) -> Self:
         return type(self)(self.header, self._tables.copy(), self.producer_count)
 
+    fork = copy
+
     def portion(self, start: int, end: int) -> Producers:
         plain = Producers(*self.header)
         first, position = self._cursor if self._cursor[1] <= start else (0, 0)
@@ -140,7 +142,7 @@ class PagedProducers(Producers):
         return cls(state[0], Tables.restore(state[1], open_tree), state[2])
 
     def memory_bytes(self) -> int:
-        return EMPTY_BYTES
+        return EMPTY_BYTES + trees_bytes(self.trees())
 
     def check(self) -> None:
         self._tables.check(len(self) + self.producer_count)

@@ -7,20 +7,22 @@ from typing import Any, Self, cast
 
 from redraft.values import slices
 from redraft.values.large_order import LargeOrder
-from redraft.values.paged.members import PagedMembers, column, tree_of
+from redraft.values.members import longest
+from redraft.values.paged.members import BULK_MEMBERS, PagedMembers, column, tree_of
 from redraft.values.pages.kinds import FLOATS, SORTED_STRINGS
 from redraft.values.pages.paged import TreeOpener
 from redraft.values.pages.sorted_tree import SortedTree
 from redraft.values.pages.store import PageStore
 from redraft.values.pages.tree import Tree
-from redraft.values.sorted_set import SortedSet, encoded_pairs
+from redraft.values.sorted_set import Pair, SortedSet, encoded_pairs, sort_key_of
+from redraft.values.thresholds import Thresholds
 from redraft.values.value import Frozen
 
 
 class PagedSortedSet(PagedMembers, SortedSet):
     """The paged form of a `SortedSet`."""
 
-    __slots__ = ("index",)
+    __slots__ = ("_cursors", "index")
 
     plain_member_bytes = 220
 
@@ -31,6 +33,38 @@ class PagedSortedSet(PagedMembers, SortedSet):
     def _set_trees(self, scores: Any, sort_keys: SortedTree[bytes], longest: int) -> Self:
         self.scores, self._order, self._longest = scores, cast(LargeOrder, sort_keys), longest
         return self
+
+    def has_pairs(self, pairs: list[Pair]) -> bool:
+        if not super().has_pairs(pairs[:1]):
+            return False
+        return self.look_up(self.scores, [member for _, member in pairs[1:]]) == [score for score, _ in pairs[1:]]
+
+    def put_all(self, pairs: list[Pair], limits: Thresholds) -> None:
+        if self.compact or len(pairs) < BULK_MEMBERS:
+            super().put_all(pairs, limits)
+            return
+        scores = {member: score + 0.0 for score, member in pairs}
+        held = dict(zip(self.positions_of(list(scores)), scores, strict=True))
+        held.pop(-1, None)
+        old_keys = list(map(sort_key_of, self.pick(self.scores, list(held)), held.values()))
+        self._sort_keys.change(old_keys, list(map(sort_key_of, scores.values(), scores)))
+        tree_of(self.scores).assign({position: scores.pop(member) for position, member in held.items()})
+        self.extend(list(scores))
+        self.scores += scores.values()
+        self._longest = max(self._longest, longest(scores))
+
+    def _remove_at(self, positions: list[int], members: list[bytes]) -> None:
+        self._sort_keys.change(list(map(sort_key_of, self.pick(self.scores, positions), members)), [])
+        super()._remove_at(positions, members)
+
+    def _forget_all(self, members: list[bytes]) -> None:
+        if len(members) < BULK_MEMBERS:
+            super()._forget_all(members)
+        else:
+            super()._remove_at(self.positions_of(members), members)
+
+    def _columns(self) -> list[Tree[Any]]:
+        return [tree_of(self.scores), *super()._columns()]
 
     def freeze(self) -> Frozen:
         return _FrozenSortKeys(self._sort_keys.share())

@@ -10,11 +10,12 @@ from collections.abc import Iterable
 from itertools import chain, pairwise
 from typing import Any, Self, cast
 
+from redraft.values.group_table import GroupTable
 from redraft.values.paged.consumers import CrowdedGroup
 from redraft.values.paged.pending import PagedGroup
 from redraft.values.paged.producers import PagedProducers
 from redraft.values.paged.stream_nodes import NODES, NodeTree
-from redraft.values.pages.paged import Paged, TreeOpener
+from redraft.values.pages.paged import Paged, TreeOpener, trees_bytes
 from redraft.values.pages.sorted_tree import SortedTree
 from redraft.values.pages.store import PageStore
 from redraft.values.pages.tree import Tree
@@ -47,6 +48,7 @@ class PagedStream(Paged, Stream):
     __slots__ = ("_first_id", "_top_id", "_widest", "has_overlap")
 
     plain_member_bytes = 220
+    _tracked = Stream._tracked + __slots__
 
     @classmethod
     def _of(cls, rest: Stream, nodes: SortedTree[Node], top_id: int, widest: int, *, has_overlap: bool) -> Self:
@@ -219,12 +221,15 @@ class PagedStream(Paged, Stream):
         return is_paged != _needs_pages(size_bytes, self._tree.store.cache.page_bytes, is_paged=is_paged)
 
     def needs_repaging(self) -> bool:
-        groups = self.groups.values()
-        return any(type(each) is not self._form_for(each) for each in groups) or self._producers_need_repaging()
+        groups = self.groups
+        groups.unchecked = {
+            name: None for name in groups.unchecked if type(groups[name]) is not self._form_for(groups[name])
+        }
+        return bool(groups.unchecked) or self._producers_need_repaging()
 
     def repage(self) -> None:
-        for name, group in self.groups.items():
-            if type(group) is not (form := self._form_for(group)):
+        for name in list(self.groups.unchecked):
+            if type(group := self.groups[name]) is not (form := self._form_for(group)):
                 self.groups[name] = self._in_form(group, form)
         if (old := self.producers) is not None and self._producers_need_repaging():
             store = self._tree.store
@@ -238,7 +243,7 @@ class PagedStream(Paged, Stream):
         """The plain payload with only the counters, settings and empty groups."""
         rest = Stream()
         rest.last_id, rest.max_deleted_id, rest.entries_added = self.last_id, self.max_deleted_id, self.entries_added
-        rest.groups = {name: each.bare() for name, each in self.groups.items()}
+        rest.groups = GroupTable({name: each.bare() for name, each in self.groups.items()})
         rest.producers = None if self.producers is None else Producers(*self.producers.header)
         return b"".join(rest.freeze().pieces())
 
@@ -278,11 +283,11 @@ class PagedStream(Paged, Stream):
         return value
 
     def memory_bytes(self) -> int:
-        return Paged.memory_bytes(self) + Stream.memory_bytes(self)
+        return trees_bytes([self._tree]) + Stream.memory_bytes(self)
 
     def _decoding_bytes(self) -> int:
         strings = min(max(0, self._widest - 2) * self.size, self._tree.size_bytes)
-        consumers = sum([len(group.seen_ms) for group in self.groups.values() if type(group) is CrowdedGroup])
+        consumers = self.groups.totals().paged_consumers
         return super()._decoding_bytes() + PLAIN_STRING_BYTES * strings + PLAIN_CONSUMER_BYTES * consumers
 
     @classmethod
@@ -293,7 +298,6 @@ class PagedStream(Paged, Stream):
     def check(self) -> None:
         Paged.check(self)
         assert self.size == self._tree.root.weight
-        for group in self.groups.values():
-            group.check()
+        self.groups.check()
         if self.producers is not None:
             self.producers.check()

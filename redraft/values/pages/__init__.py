@@ -6,7 +6,7 @@ an operation by position or by key visits one page per level. `values.paged` bui
 | State of a page | Held as |
 |---|---|
 | live | A list that its tree may change in place |
-| packed | Its record, from which single items are read directly |
+| packed | Its record, in which single items are read and changed directly |
 | cold | Only its number and counts; the record is in the image |
 
 A page is never changed once it is shared. A write copies the path to its leaf instead, so a snapshot for a flush or a

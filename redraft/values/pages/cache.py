@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
+from random import Random
 from typing import Any, Protocol, cast
 from weakref import ref
 
@@ -51,6 +52,8 @@ class PageCache:
         self.on_grown: Callable[[], None] = lambda: None
         self.reads = self.writes = 0
         """The number of pages read from, and written to, images."""
+        self.random = Random(0)
+        """Draws the cursors of scans in storage order. Each node and each start must seed it differently."""
         self._live: OrderedDict[int, tuple[ref[Page], Kind[Any]]] = OrderedDict()
         self._stored: OrderedDict[int, ref[Page]] = OrderedDict()
 
@@ -76,6 +79,12 @@ class PageCache:
         self.charge(page, PAGE_OVERHEAD_BYTES + kind.live_bytes(page))
         self.live_bytes += page.charged_bytes
         self._live[id(page)] = ref(page), kind
+        self.has_grown = True
+        self.on_grown()
+
+    def add_packed(self, page: Page, record: bytes) -> None:
+        """Count a new packed leaf."""
+        self.charge(page, PAGE_OVERHEAD_BYTES + len(record))
         self.has_grown = True
         self.on_grown()
 

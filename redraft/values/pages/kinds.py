@@ -26,7 +26,10 @@ LEAF_MARK = b"\1"
 OFFSET_BYTES = 4
 NUMBER_BYTES = 8
 
+ITEMS_PER_EDIT = 16
+"""One change to a packed leaf takes about as long as unpacking and packing this many strings."""
 _span_at = struct.Struct("<xII").unpack_from
+_offset_at = struct.Struct("<xI").unpack_from
 
 
 class Kind(Generic[Item]):
@@ -54,6 +57,10 @@ class Kind(Generic[Item]):
         """Batch version of `size`."""
         return list(map(self.size, items))
 
+    def total_size(self, items: Sequence[Item]) -> int:
+        """The sum of `sizes`."""
+        return sum(map(self.size, items))
+
     def pack(self, items: Sequence[Item]) -> bytes:
         """The record of a live or packed leaf."""
         raise NotImplementedError
@@ -76,12 +83,12 @@ class Kind(Generic[Item]):
 
 
 class PackedStrings(Sequence[bytes]):
-    """The strings of a record."""
+    """The strings of a record. A change builds a new record, so it suits a leaf that has few."""
 
-    __slots__ = ("_count", "record")
+    __slots__ = ("_count", "edits", "record")
 
     def __init__(self, record: bytes, count: int) -> None:
-        self.record, self._count = record, count
+        self.record, self._count, self.edits = record, count, 0
         start = len(LEAF_MARK) + OFFSET_BYTES * (count + 1)
         if not (
             len(record) >= start
@@ -106,6 +113,36 @@ class PackedStrings(Sequence[bytes]):
     def __iter__(self) -> Iterator[bytes]:
         return iter(self[:])
 
+    def __setitem__(self, at: int, string: bytes) -> None:
+        self._splice(at, at + 1, string)
+
+    def insert(self, at: int, string: bytes) -> None:
+        self._splice(at, at, string)
+
+    def pop(self, at: int) -> bytes:
+        string: bytes = self[at]
+        self._splice(at, at + 1, None)
+        return string
+
+    def _splice(self, first: int, stop: int, string: bytes | None) -> None:
+        """Replace the strings at [`first`, `stop`) with at most one."""
+        record, data = self.record, string or b""
+        (start,), (end,) = _offset_at(record, OFFSET_BYTES * first), _offset_at(record, OFFSET_BYTES * stop)
+        added, table_end = (string is not None) - (stop - first), 1 + OFFSET_BYTES * (self._count + 1)
+        before = _shifted(record[1 : 1 + OFFSET_BYTES * (stop + added)], OFFSET_BYTES * added)
+        after = _shifted(record[1 + OFFSET_BYTES * stop : table_end], OFFSET_BYTES * added + len(data) - (end - start))
+        self.record = b"".join([LEAF_MARK, before, after, record[table_end:start], data, record[end:]])
+        self._count += added
+        self.edits += 1
+
+
+def _shifted(offsets: bytes, distance: int) -> bytes:
+    """Add to all offsets at once, as the digits of one integer."""
+    if not distance:
+        return offsets
+    ones = int.from_bytes(b"\1\0\0\0" * (len(offsets) // OFFSET_BYTES), "little")
+    return (int.from_bytes(offsets, "little") + distance * ones).to_bytes(len(offsets), "little")
+
 
 def pack_strings(strings: Sequence[bytes]) -> bytes:
     """The record that `PackedStrings` reads."""
@@ -126,6 +163,9 @@ class Strings(Kind[bytes]):
 
     def sizes(self, items: Sequence[bytes]) -> list[int]:
         return [len(item) + OFFSET_BYTES for item in items]
+
+    def total_size(self, items: Sequence[bytes]) -> int:
+        return sum(map(len, items)) + OFFSET_BYTES * len(items)
 
     def pack(self, items: Sequence[bytes]) -> bytes:
         return items.record if type(items) is PackedStrings else pack_strings(items)
@@ -149,6 +189,9 @@ class Numbers(Kind[Any]):
 
     def sizes(self, items: Sequence[Any]) -> list[int]:
         return [NUMBER_BYTES] * len(items)
+
+    def total_size(self, items: Sequence[Any]) -> int:
+        return NUMBER_BYTES * len(items)
 
     def pack(self, items: Sequence[Any]) -> bytes:
         return LEAF_MARK + _little_endian(self.live(items)).tobytes()

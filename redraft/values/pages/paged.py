@@ -16,6 +16,11 @@ HEADER_BYTES = 256
 T = TypeVar("T", bound=Tree[Any])
 
 
+def trees_bytes(trees: list[Tree[Any]]) -> int:
+    """The memory usage of trees with all pages packed."""
+    return sum([HEADER_BYTES + tree.size_bytes for tree in trees])
+
+
 class TreeOpener(Protocol):
     """Opens the stored trees of a header, in the order of `Paged.trees`."""
 
@@ -71,11 +76,11 @@ class Paged:
         return False
 
     def repage(self) -> None:
-        """Convert those parts that have a form of their own."""
+        """Convert those parts that have a form of their own, each entirely or not at all."""
 
     def memory_bytes(self) -> int:
         """The memory usage with all pages packed."""
-        return sum([HEADER_BYTES + tree.size_bytes for tree in self.trees()])
+        return trees_bytes(self.trees())
 
     def plain_bytes(self, members: int | None = None) -> int:
         """About the memory usage of the plain form, or of a reply with some members of average size."""

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
-from itertools import pairwise
+from itertools import filterfalse, pairwise
 from typing import Any
 
-from redraft.values.pages.kinds import Item
+from redraft.values.pages.kinds import ITEMS_PER_EDIT, Item
 from redraft.values.pages.page import Page
-from redraft.values.pages.tree import Path, Tree
+from redraft.values.pages.tree import ITEMS_PER_READ, Path, Tree
 
 FIRST_RUN_ITEMS = 8
 """An iteration copies this many items first, since most end early."""
@@ -43,6 +43,23 @@ class SortedTree(Tree[Item]):
                 return items[offset]
             key = following
         return None
+
+    def first_from_each(self, keys: list[Any]) -> list[Any]:
+        """`maybe_first_from` for ascending keys, reading each leaf once. Items must be their own keys."""
+        found: list[Any] = []
+        leaves = 0
+        while (done := len(found)) < len(keys):
+            leaves += 1
+            items: Any
+            items, following = self._leaf_for(keys[done], self.store.cache.keeps_scanned(leaves))
+            end = len(keys) if following is None else bisect_left(keys, following, done)
+            inside = bisect_right(keys, items[len(items) - 1], done, end) if items else done
+            if (inside - done) * ITEMS_PER_READ**2 > len(items):
+                items = list(items)
+            found += [items[bisect_left(items, key)] for key in keys[done:inside]]
+            if inside < end:
+                found += [self.maybe_first_from(following)] * (end - inside)
+        return found
 
     def items_from(self, key: Any) -> Iterator[Item]:
         """Iterate over the items at or above a key. Any change invalidates the iterator."""
@@ -96,6 +113,32 @@ class SortedTree(Tree[Item]):
         assert removed == item
         self._on_changed(path, leaf, -1, -self.kind.size(item), -1)
 
+    def change(self, removed: list[Any], added: list[Any]) -> None:
+        """Remove existing items and add new ones, changing each leaf once. They must be their own keys. Takes ownership
+        of both lists."""
+        removed.sort(reverse=True)
+        added.sort(reverse=True)
+        while removed or added:
+            path, leaf = self._own_path_to(min(removed[-1:] + added[-1:]))
+            following = None
+            for page, index in path:
+                if index < len(page.content.bounds):
+                    following = page.content.bounds[index]
+            gone, new = _take_below(removed, following), _take_below(added, following)
+            if (len(gone) + len(new)) * ITEMS_PER_EDIT > leaf.count:
+                kept = filterfalse(set(gone).__contains__, self._unpack(leaf)) if gone else self._unpack(leaf)
+                leaf.content = self.kind.live(sorted([*kept, *new]))
+                assert len(leaf.content) == leaf.count + len(new) - len(gone)
+            else:
+                items = leaf.content
+                for item in gone:
+                    found = items.pop(bisect_left(items, item))
+                    assert found == item
+                for item in new:
+                    items.insert(bisect_left(items, item), item)
+            count = len(new) - len(gone)
+            self._on_changed(path, leaf, count, self.kind.total_size(new) - self.kind.total_size(gone), count)
+
     def _own_path_to(self, key: Any) -> tuple[Path, Page]:
         path, page, epoch = [], self.root, self._epoch
         if page.owner is not epoch:
@@ -124,3 +167,11 @@ class SortedTree(Tree[Item]):
         assert all(before < after for before, after in pairwise(keys))
         assert low is None or low <= keys[0]
         assert high is None or keys[-1] < high
+
+
+def _take_below(descending: list[Any], bound: Any) -> list[Any]:
+    """Remove the last items that are below a bound, or all without one, and return them in ascending order."""
+    start = 0 if bound is None else bisect_left(descending, True, key=bound.__gt__)
+    taken = descending[start:]
+    del descending[start:]
+    return taken[::-1]

@@ -12,19 +12,21 @@ depth.
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, MutableSequence, Sequence
 from itertools import accumulate, chain, islice, pairwise
 from typing import Any, Generic, NamedTuple, Self, overload
 
 from redraft.values.pages.cache import CHILD_BYTES, PAGE_OVERHEAD_BYTES
-from redraft.values.pages.kinds import Item, Kind
+from redraft.values.pages.kinds import ITEMS_PER_EDIT, Item, Kind, PackedStrings
 from redraft.values.pages.page import Branch, Page, Reference, count_of, size_of, weight_of
 from redraft.values.pages.store import PageStore
 
 MIN_CHILDREN, BYTES_PER_CHILD = 4, 64
 """A branch has at most one child for this many bytes of the page size."""
 EXTENDED_ITEMS = 1 << 14
+ITEMS_PER_READ = 4
+"""Reading one item of a packed leaf takes about as long as unpacking this many."""
 
 Path = list[tuple[Page, int]]
 """The branches from the root down, each with the index of the next page in it."""
@@ -113,6 +115,21 @@ class Tree(Generic[Item]):
         leaf, offset = self._find(at if at >= 0 else at + self.root.count)
         return self._items_of(leaf)[offset]
 
+    def at(self, positions: Sequence[int]) -> list[Item]:
+        """The items at some positions, which may repeat. This reads each leaf once, in storage order."""
+        ascending, found, leaves = sorted(positions), list[Item](), 0
+        while (done := len(found)) < len(ascending):
+            leaf, offset = self._find(ascending[done])
+            first, leaves = ascending[done] - offset, leaves + 1
+            wanted = ascending[done : bisect_left(ascending, first + leaf.count, done)]
+            items = self._items_of(leaf, self.store.cache.keeps_scanned(leaves))
+            if len(wanted) * ITEMS_PER_READ > leaf.count:
+                items = items[:]
+            found += [items[position - first] for position in wanted]
+        if ascending == positions:
+            return found
+        return list(map(dict(zip(ascending, found, strict=True)).__getitem__, positions))
+
     def runs(self, start: int, stop: int, *, backwards: bool = False) -> Iterator[Sequence[Item]]:
         """Yield the items at the positions [`start`, `stop`), leaf by leaf. Each run is a copy, in ascending order."""
         leaves = 0
@@ -183,6 +200,21 @@ class Tree(Generic[Item]):
         weight = 0 if kind.weight is None else kind.weight(item) - kind.weight(old)
         self._on_changed(path, leaf, 0, kind.size(item) - kind.size(old), weight)
 
+    def assign(self, items: dict[int, Item]) -> None:
+        """Replace the items at some positions, changing each leaf once. Items must weigh 1."""
+        ascending, done, total_size = sorted(items), 0, self.kind.total_size
+        while done < len(ascending):
+            path, leaf, offset = self._own_path(ascending[done])
+            first = ascending[done] - offset
+            wanted = ascending[done : (done := bisect_left(ascending, first + leaf.count, done))]
+            content = self._unpack(leaf) if len(wanted) * ITEMS_PER_EDIT > leaf.count else leaf.content
+            old, new = [], []
+            for position in wanted:
+                old.append(content[position - first])
+                new.append(item := items[position])
+                content[position - first] = item
+            self._on_changed(path, leaf, 0, total_size(new) - total_size(old), 0)
+
     def append(self, item: Item) -> None:
         self.insert(self.root.count, item)
 
@@ -195,8 +227,8 @@ class Tree(Generic[Item]):
     def insert_all(self, position: int, items: Sequence[Item]) -> None:
         """Insert items before a position."""
         path, leaf, offset = self._own_path(position)
-        leaf.content[offset:offset] = self.kind.live(items)
-        self._on_changed(path, leaf, len(items), sum(self.kind.sizes(items)), self._weigh(items))
+        self._unpack(leaf)[offset:offset] = self.kind.live(items)
+        self._on_changed(path, leaf, len(items), self.kind.total_size(items), self._weigh(items))
 
     def extend(self, items: Iterable[Item]) -> None:
         remaining = iter(items)
@@ -226,10 +258,10 @@ class Tree(Generic[Item]):
                 self._add(path, -page.count, -page.size_bytes, -page.weight)
                 self._replace(path, 1, [], [])
             else:
-                gone = page.content[offset : offset + stop - start]
+                gone = self._unpack(page)[offset : offset + stop - start]
                 del page.content[offset : offset + len(gone)]
                 stop -= len(gone)
-                self._on_changed(path, page, -len(gone), -sum(self.kind.sizes(gone)), -self._weigh(gone))
+                self._on_changed(path, page, -len(gone), -self.kind.total_size(gone), -self._weigh(gone))
 
     def _weigh(self, items: Sequence[Item]) -> int:
         return len(items) if self.kind.weight is None else sum(map(self.kind.weight, items))
@@ -259,7 +291,21 @@ class Tree(Generic[Item]):
             clone = self._new_branch(branch.children.copy(), branch.bounds.copy(), page)
             clone.content.starts = branch.starts
             return clone
-        return self._new_leaf(self.kind.live(self._items_of(page, keeps=False)), page.size_bytes, page.weight)
+        items = self._items_of(page, keeps=False)
+        if type(items) is not PackedStrings or page.count == 1:
+            return self._new_leaf(self.kind.live(items), page.size_bytes, page.weight)
+        leaf = Page(self.store, 0, page.count, page.size_bytes, page.weight)
+        leaf.content, leaf.owner, leaf.is_used = PackedStrings(items.record, page.count), self._epoch, True
+        self.store.cache.add_packed(leaf, items.record)
+        return leaf
+
+    def _unpack(self, leaf: Page) -> Any:
+        """Make a writable leaf live, and return its items."""
+        if type(leaf.content) is PackedStrings:
+            leaf.content = leaf.content[:]
+            self.store.cache.forget(leaf)
+            self.store.cache.add_live(leaf, self.kind)
+        return leaf.content
 
     def _new_leaf(self, items: MutableSequence[Item], size_bytes: int, weight: int) -> Page:
         leaf = Page(self.store, 0, len(items), size_bytes, weight)
@@ -279,15 +325,20 @@ class Tree(Generic[Item]):
     # Keeping the counts and the shape.
 
     def _on_changed(self, path: Path, leaf: Page, count: int, size_bytes: int, weight: int) -> None:
-        """Count what was added to a live leaf, and split or merge it if needed."""
+        """Count what was added to a writable leaf, and split or merge it if needed."""
         leaf.count += count
         leaf.size_bytes += size_bytes
         leaf.weight += weight
         self._add(path, count, size_bytes, weight)
         kind, cache = self.kind, self.store.cache
-        added_bytes = kind.live_factor * size_bytes + kind.live_item_bytes * weight
-        cache.charge(leaf, added_bytes)
-        cache.live_bytes += added_bytes
+        if type(leaf.content) is not PackedStrings:
+            added_bytes = kind.live_factor * size_bytes + kind.live_item_bytes * weight
+            cache.charge(leaf, added_bytes)
+            cache.live_bytes += added_bytes
+        elif (leaf.content.edits - 1) * ITEMS_PER_EDIT > leaf.count:
+            self._unpack(leaf)
+        else:
+            cache.charge(leaf, size_bytes)
         max_bytes = cache.page_bytes * kind.page_factor
         if leaf.size_bytes > max_bytes:
             if leaf.count > 1:
@@ -307,7 +358,7 @@ class Tree(Generic[Item]):
                 page.content.starts = None
 
     def _split(self, path: Path, leaf: Page, max_bytes: int) -> None:
-        items, kind = leaf.content, self.kind
+        items, kind = leaf.content[:], self.kind
         sizes = kind.sizes(items)
         cuts = _cuts(sizes, max_bytes, path)
         leaves = [

@@ -1,0 +1,127 @@
+"""A stream's consumer groups by name, with running totals, so that a command costs the same with any number of them.
+
+A group may be changed only after `changing` has returned it, and until that is called for another.
+
+Invariant (`check`): `_totals` is the sum over the groups that are not in `_uncounted`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import ItemsView, Iterator, Mapping, MutableMapping, ValuesView
+from operator import add, sub
+from typing import NamedTuple
+
+from redraft.values.overlay import overlay
+from redraft.values.sizes import string_bytes
+from redraft.values.stream_groups import Group
+
+TABLE_BYTES = 224
+"""The memory of a table without the dict of its groups."""
+
+
+class Totals(NamedTuple):
+    """Sums over groups."""
+
+    pending: int = 0
+    memory_bytes: int = 0
+    paged_consumers: int = 0
+
+
+_NOTHING = Totals()
+
+
+class GroupTable(MutableMapping[bytes, Group]):
+    """Has the methods of a dict. Lookups are for reading."""
+
+    __slots__ = ("_groups", "_own", "_totals", "_uncounted", "unchecked")
+
+    def __init__(self, groups: Mapping[bytes, Group] | None = None) -> None:
+        self._groups = dict(groups or {})
+        self._totals = _NOTHING
+        self._uncounted = dict.fromkeys(self._groups)
+        """The groups that may have changed since the last `totals`, the latest last."""
+        self.unchecked = self._uncounted.copy()
+        """The groups that may need another form. Only a paged stream removes names."""
+        self._own: set[bytes] | None = None
+        """In a fork, the groups that it does not share."""
+
+    def __len__(self) -> int:
+        return len(self._groups)
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self._groups)
+
+    def __contains__(self, name: object) -> bool:
+        return name in self._groups
+
+    def __getitem__(self, name: bytes) -> Group:
+        return self._groups[name]
+
+    def values(self) -> ValuesView[Group]:
+        return self._groups.values()
+
+    def items(self) -> ItemsView[bytes, Group]:
+        return self._groups.items()
+
+    def __setitem__(self, name: bytes, group: Group) -> None:
+        self._uncount(name)
+        self._groups[name] = group
+        if self._own is not None:
+            self._own.add(name)
+
+    def __delitem__(self, name: bytes) -> None:
+        self._uncount(name)
+        del self._uncounted[name], self.unchecked[name], self._groups[name]
+
+    def changing(self, name: bytes) -> Group:
+        """An existing group, for modification."""
+        if self._own is None or name in self._own:
+            self._uncount(name)
+        else:
+            self[name] = self._groups[name].fork()
+        return self._groups[name]
+
+    def _uncount(self, name: bytes) -> None:
+        if name in self._uncounted:
+            del self._uncounted[name]
+        elif name in self._groups:
+            self._totals = Totals(*map(sub, self._totals, self._measure(name)))
+        self._uncounted[name] = self.unchecked[name] = None
+
+    def _measure(self, name: bytes) -> tuple[int, int, int]:
+        group = self._groups[name]
+        return len(group), string_bytes(name) + group.memory_bytes(), group.paged_consumers
+
+    def totals(self) -> Totals:
+        """Measure the groups that have changed, and return the sums over all."""
+        if not self._uncounted:
+            return self._totals
+        self._count_earlier()
+        return Totals(*map(add, self._totals, self._measure(*self._uncounted)))
+
+    def _count_earlier(self) -> None:
+        """The latest group stays uncounted, since its command may still be changing it."""
+        if len(self._uncounted) > 1:
+            *earlier, latest = self._uncounted
+            self._totals = Totals(*map(sum, zip(self._totals, *map(self._measure, earlier), strict=True)))
+            self._uncounted = {latest: None}
+
+    def memory_bytes(self) -> int:
+        """Memory usage, with all pages packed."""
+        return TABLE_BYTES + self._groups.__sizeof__() + self.totals().memory_bytes
+
+    def fork(self) -> GroupTable:
+        """See `Group.fork`."""
+        self._count_earlier()
+        clone = GroupTable()
+        clone._groups, clone._own = overlay(self._groups), set()
+        clone._totals, clone._uncounted = self._totals, self._uncounted.copy()
+        return clone
+
+    def check(self) -> None:
+        """Assert the invariants, also of each group."""
+        counted = [self._measure(name) for name in self._groups if name not in self._uncounted]
+        assert self._totals == tuple(map(sum, zip(_NOTHING, *counted, strict=True)))
+        assert all(name in self._groups for name in (*self._uncounted, *self.unchecked))
+        for group in self._groups.values():
+            group.check()

@@ -1,0 +1,138 @@
+"""Scans, bulk changes and mass expiry go through a paged collection page by page, and cursors keep their guarantees."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from redraft.commands.field_expiry import remove_expired_fields
+from redraft.commands.hash_access import EXPIRY_BY_POSITION
+from redraft.keyspace.undo_log import KeyspaceUndoLog
+from redraft.values.paged import members as paged_members
+from redraft.values.pages.tree import Tree
+from support.pages import BareShell, PagedShell
+from support.tries import tries
+
+KINDS = {"set": ("SADD", "SREM", "SSCAN"), "hash": ("HSET", "HDEL", "HSCAN"), "zset": ("ZADD", "ZREM", "ZSCAN")}
+
+
+def add(shell: BareShell, kind: str, members: list[bytes], key: str = "k") -> None:
+    rows = {"set": lambda each: [each], "hash": lambda each: [each, each], "zset": lambda each: [each[-3:], each]}[kind]
+    shell(KINDS[kind][0], key, *[word for each in members for word in rows(each)])
+
+
+def long_members(count: int) -> list[bytes]:
+    return [b"%065d" % number for number in Random(1).sample(range(count), count)]
+
+
+def cold(kind: str, count: int) -> PagedShell:
+    shell = PagedShell(page_bytes=2048, budget_bytes=30_000)
+    add(shell, kind, long_members(count))
+    shell.restart()
+    return shell
+
+
+def scan(shell: BareShell, kind: str, cursor: bytes, count: int) -> tuple[bytes, list[bytes]]:
+    cursor, found = shell(KINDS[kind][2], "k", cursor, "COUNT", count)
+    assert int(cursor) < 2**53
+    return cursor, found if kind == "set" else found[::2]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_scan_reads_each_page_about_once(kind: str) -> None:
+    shell, cursor, found = cold(kind, 9000), b"", []
+    while cursor != b"0":
+        cursor, page = scan(shell, kind, cursor or b"0", 200)
+        found += page
+    assert sorted(found) == sorted(long_members(9000))
+    assert shell.image.read_bytes < 1.2 * sum(map(len, shell.image.records.values()))
+
+
+@pytest.mark.parametrize("seed", range(tries(6)))
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_scan_misses_no_member_whatever_happens_between_its_calls(
+    monkeypatch: pytest.MonkeyPatch, kind: str, seed: int
+) -> None:
+    """The replicas have the same members in different orders, and one of them has no pages."""
+    monkeypatch.setattr(paged_members, "INDEXED_MEMBERS", 20)
+    random, universe = Random(seed), long_members(300)
+    replicas = [PagedShell(page_bytes=400), PagedShell(page_bytes=400), PagedShell(paged_value_bytes=1 << 30)]
+    members = set(universe[:200])
+    for number, each in enumerate(replicas):
+        each.image.cache.pages.random.seed(number)
+        add(each, kind, random.sample(sorted(members), len(members)))
+        each.image.settle()
+    throughout, found, cursor, shell = members.copy(), set(), b"", replicas[0]
+    while cursor != b"0":
+        cursor, page = scan(shell, kind, cursor or b"0", 10)
+        assert set(page) <= members
+        found.update(page)
+        removed, added = (random.sample(universe, random.choice((1, 12))) for _ in range(2))
+        members, throughout = members.difference(removed).union(added), throughout.difference(removed)
+        for each in replicas:
+            each(KINDS[kind][1], "k", *removed)
+            add(each, kind, added)
+        match random.randrange(20):
+            case 0:
+                shell = random.choice(replicas)
+            case 1:
+                shell.restart()
+            case 2:
+                add(shell, kind, random.sample(sorted(members), len(members)), "new")
+                shell.image.settle()
+                scan(shell, kind, b"0", 1)
+                shell("RENAME", "new", "k")
+                scan(shell, kind, b"0", 1)
+            case 3 | 4:
+                undo_log = KeyspaceUndoLog(shell.keyspace)
+                shell(KINDS[kind][1], "k", *universe[:50])
+                undo_log.undo()
+    assert throughout <= found
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_scan_ends_although_each_call_goes_to_another_replica(monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
+    monkeypatch.setattr(paged_members, "INDEXED_MEMBERS", 20)
+    replicas, cursor, found = [cold(kind, 200), cold(kind, 200)], b"0", set()
+    replicas[1].image.cache.pages.random.seed(1)
+    for call in range(12):
+        cursor, page = scan(replicas[call % 2], kind, cursor, 20)
+        found.update(page)
+    assert (cursor, len(found)) == (b"0", 200)
+
+
+@pytest.mark.parametrize("removes", [False, True])
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_bulk_change_works_by_page_and_not_by_member(
+    monkeypatch: pytest.MonkeyPatch, kind: str, removes: bool
+) -> None:
+    shell, changes, on_changed = cold(kind, 3000), [], Tree._on_changed
+    monkeypatch.setattr(Tree, "_on_changed", lambda *arguments: changes.append(on_changed(*arguments)))
+    if removes:
+        assert shell(KINDS[kind][1], "k", *sorted(long_members(3000))[::2]) == 1500
+    else:
+        add(shell, kind, long_members(4000))
+    assert len(changes) <= len(shell.image.records)
+    assert shell.image.read_bytes < 3 * sum(map(len, shell.image.records.values()))
+
+
+def test_mass_expiry_removes_neighboring_fields_from_its_level() -> None:
+    fields, reads = [each[-4:] for each in long_members(4000)], []
+    for level in EXPIRY_BY_POSITION - 1, EXPIRY_BY_POSITION:
+        plain, paged = BareShell(), PagedShell(page_bytes=2048)
+        for shell in plain, paged:
+            shell.level = level
+            shell("HSET", "k", *[word for each in fields for word in (each, each * 50)])
+            shell("HPEXPIRE", "k", 1, "FIELDS", 3999, *fields[1:])
+        paged.restart()
+        for shell in plain, paged:
+            shell.now_ms += 1
+            shell("EXISTS", "k")
+            remove_expired_fields(shell.context, 200)
+        reads.append(paged.image.cache.pages.reads)
+        assert paged.maybe_contents() == plain.maybe_contents()
+        removed = set(fields).difference(paged.stored(b"k").members)
+        assert (removed == set(sorted(fields[1:])[:200])) == (level < EXPIRY_BY_POSITION)
+        assert len(removed) == 200
+    assert reads[1] < reads[0] / 2
