@@ -22,6 +22,13 @@ groups:
         annotations:
           summary: "the {{ $labels.cause }} of node {{ $labels.node }} is stalled, so the node counts as failed"
 
+      - alert: RedraftNodeSlow
+        expr: max by (node, cause) (redraft_node_slow) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "the {{ $labels.cause }} of node {{ $labels.node }} is slow, so the node avoids leading"
+
       - alert: RedraftNotReady
         expr: redraft_ready == 0
         for: 2m

@@ -15,6 +15,8 @@ from redraft.raft.messages import ConfState
 from redraft.slots import SlotRanges
 
 DISK, PROCESS = STALL_CAUSES = ("disk", "process")
+CPU = "cpu"
+SLOW_CAUSES = (DISK, CPU)
 
 
 class MemberStatus(msgspec.Struct, frozen=True, rename="kebab"):
@@ -37,6 +39,8 @@ class MemberStatus(msgspec.Struct, frozen=True, rename="kebab"):
     """Whether the member has lost acknowledged state, which excludes it from quorums until it catches up."""
     stall: str = ""
     """One of `STALL_CAUSES` if the member reports a stall beyond `node-stall-timeout`; otherwise empty."""
+    slow: str = ""
+    """One of `SLOW_CAUSES` if the member is several times slower than a majority; otherwise empty."""
 
     def as_row(self) -> dict[str, Any]:
         """Return the fields under their public names, with flags as integers."""

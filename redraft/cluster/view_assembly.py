@@ -199,6 +199,7 @@ def _summarize_nodes(
             snapshot="/".join(str(sum(column)) for column in zip(*snapshots, strict=True)),
             amnesiac=member.amnesiac or any(each.state is ReplicaState.RECOVERING for each in held),
             stall=min([each.stall for each in opinions if each.stall], default=""),
+            slow=max([each.slow for each in opinions], default=""),
         )
         usage = None if report is None else report.usage
         summaries.append(NodeSummary(combined, member.id in up, len(held), led[member.id], usage))
@@ -217,6 +218,8 @@ def _node_problems(nodes: list[NodeSummary], reports: Mapping[NodeId, NodeReport
             yield f"{name} is up, but unreachable from node {', '.join(cut_off)}"
         elif problem := replication_problem(member):
             yield f"{name} {problem}"
+        if problem := slow_problem(member):
+            yield f"{name} {problem}"
         if member.id in reports:
             yield from (f"{name}: {problem}" for problem in reports[member.id].problems)
 
@@ -226,6 +229,15 @@ def stall_problem(member: MemberStatus) -> str:
     if member.stall == DISK:
         return "has a disk that does not respond: check its storage"
     return "is stalled by a long command or lack of CPU time" if member.stall else ""
+
+
+def slow_problem(member: MemberStatus) -> str:
+    """Describe why a member is too slow to lead, as a predicate; empty if it is not, or is even stalled."""
+    if member.stall or not member.slow:
+        return ""
+    if member.slow == DISK:
+        return "has a slow disk, so it avoids leading: check its storage"
+    return "has a slow CPU, so it avoids leading: check its CPU limit and competing processes"
 
 
 def replication_problem(member: MemberStatus) -> str:

@@ -23,6 +23,7 @@ from redraft.node.peers.members import Members
 from redraft.node.peers.metadata_proposals import MetadataProposals
 from redraft.node.peers.outcome_inquiries import OutcomeInquiries
 from redraft.node.peers.routes import Routes
+from redraft.node.peers.slow_nodes import SlowNodes
 from redraft.node.pubsub.capture import EventCapture, KeyCapture
 from redraft.node.pubsub.notifications import Notifications
 from redraft.node.pubsub.pubsub import Channels
@@ -59,6 +60,7 @@ class NetworkComponents:
         node: NodeState[ShardState],
         registry: SessionRegistry,
         peers: Outbox,
+        jobs: Jobs,
         new_clock_offsets: Callable[..., ClockOffsets],
     ) -> None:
         self.liveness = Liveness(node.settings, node.clock, peers, {node.config.group: node.config.raft})
@@ -72,6 +74,7 @@ class NetworkComponents:
         self.routes = Routes(node, self.fencing, self.inbound, self.liveness, self.members)
         self.state_loss = StateLossDetector(node, self.members, peers)
         self.clock_offsets = new_clock_offsets(node, self.members)
+        self.slow_nodes = SlowNodes(node, jobs, self.queries, self.peer_sync)
         self.proposals = MetadataProposals(node.config, peers, node.running, node.random, node.scheduler)
 
 
@@ -163,7 +166,7 @@ class NodeCore(NodeState[S_co]):
         self.registry = SessionRegistry(settings, clock, self.id, self.scheduler)
 
         registry, peers, on_mode_changed = self.registry, self.peers, self.on_mode_changed
-        self.network = NetworkComponents(self, registry, peers, new_clock_offsets)
+        self.network = NetworkComponents(self, registry, peers, self.jobs, new_clock_offsets)
         queries, peer_sync = self.network.queries, self.network.peer_sync
         self.clients = ClientComponents(self, registry, peers, queries, peer_sync, on_mode_changed)
         self.feeds = FeedComponents(self, queries, peer_sync, self.clients.channels)

@@ -830,6 +830,8 @@ class RaftNode:
         follower's heartbeat replies if they depend only on durable state."""
         urgent: list[AnyMessage] = []
         if self.leader is not None:
+            if self.leader.transferee != NO_NODE:
+                self.leader.replicate()  # the transfer could time out before a slow disk allows the next Ready
             urgent, self.leader.out = self.leader.out, urgent
         elif self._messages and not self._must_persist():
             urgent = [each for each in self._messages if isinstance(each, HeartbeatReply)]

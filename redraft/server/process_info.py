@@ -10,9 +10,10 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from redraft.cluster.reports import DISK
 from redraft.config.settings import Settings
 from redraft.errors import StorageError
-from redraft.node.base.process_info import FsyncHistogram, NoProcess, StoreNeeds
+from redraft.node.base.process_info import Delay, FsyncHistogram, NoProcess, StoreNeeds
 from redraft.node.base.round_robin import RoundRobin
 from redraft.node.node import Node
 from redraft.server.store.log_writer import LogWriter
@@ -20,6 +21,7 @@ from redraft.server.store.shrink_flush import flush_if_shrunk
 from redraft.server.system.allocator import release_free_memory
 from redraft.server.system.disk_space import DiskSpaceMonitor
 from redraft.server.system.gc_control import collect_young
+from redraft.server.system.probes import probe_cpu, probe_disk
 from redraft.storage.image import Image
 from redraft.storage.log_store import LogStore
 from redraft.storage.space.disk import disk_size
@@ -193,6 +195,10 @@ class SystemProcess(ProcessUsage):
     def disk_size(self) -> tuple[int, int]:
         """Return the data disk's free and total bytes, or zeros if unknown."""
         return disk_size(self._settings.dir)
+
+    def probe(self, cause: str) -> Delay:
+        """Measure the log's disk or the CPU. Slow; may run in any thread."""
+        return probe_disk(self._store.path) if cause == DISK else probe_cpu()
 
     def store_needs(self) -> StoreNeeds:
         """Return what the stores need of the disk."""

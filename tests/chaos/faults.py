@@ -63,7 +63,7 @@ DESCRIPTIONS = {
     "mute": "one node's outbound peer traffic dropped",
     "flaky": "peer packets dropped (1-20%), delayed (up to 50 ms) and reordered",
     "slow-disk": "fsync delayed by 50 ms on one node",
-    "slow-leader": "fsync delayed by 200 ms on a leader, busy or idle; the others must stay available",
+    "slow-leader": "fsync delayed by 200 ms on a leader, busy or idle; the others must take over and stay available",
     "slow-follower": "fsync delayed by 200 ms on a follower, busy or idle; the others must stay available",
     "hung-leader": "fsync hangs on a busy leader; the others must stay available",
     "hung-follower": "fsync hangs on a busy follower; the others must stay available",

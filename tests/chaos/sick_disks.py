@@ -2,6 +2,7 @@
 
 The disk hangs or is slow, and the sick node is sent cross-shard scripts. Every request to a healthy member or gateway
 must get a reply. Once `node-stall-timeout` and `MARGIN_SECONDS` have passed, that reply must not be an error.
+Among three or more members, a slow node must be named and lead no replicated shard within `SLOW_FAILOVER_SECONDS`.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import random
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing, suppress
+from typing import Any
 
 import hiredis
 
@@ -28,6 +30,7 @@ WARM_UP_WRITES = 60
 """Enough fsyncs for a node to notice their duration."""
 MARGIN_SECONDS = 8.0
 """Two elections at the longest timeout that `chaos.settings` chooses."""
+SLOW_FAILOVER_SECONDS, RECOVERY_SECONDS = 30.0, 300.0
 QUIESCE_SECONDS = 10.0
 FIRST_WRITE_SECONDS = 0.1
 POLL_SECONDS = 0.5
@@ -72,14 +75,42 @@ class SickDisks:
             # Requests would wake the shards of an idle leader, so one gets none before the deadline.
             used = held[: max(1, len(held) - 1)] if is_idle and leads else held
             remote = [key for key in counters.values() if key not in held]
+            began = time.monotonic()
             complaints = self._sicken(sick, state, [used, used[:1] + remote[:1]], counters, healthy)
+            if state == SLOW and len(nodes.ids) > 2 and self._knows_slow_nodes(healthy[0]):
+                complaints += self._await_failover(sick, healthy[0], began + SLOW_FAILOVER_SECONDS)
         if complaints:
             leaders = {shard["id"]: shard["leader-id"] for shard in nodes.shards.reported(healthy[0])}
             heading = f"the {'hung' if state == HUNG else 'slow'} disk of {what} harms others; leaders: {leaders}"
             self._findings.append("\n  ".join([heading, *complaints[:SHOWN]]))
         nodes.set_fsync(sick, "0")
+        wait_until(lambda: not self._is_named_slow(sick, sick), f"node {sick} still counts as slow", RECOVERY_SECONDS)
         nodes.shards.unpin_leaders()
         return what
+
+    def _members(self, node: int) -> list[dict[bytes, Any]]:
+        reply = self._nodes.ask(node, "REDRAFT", "MEMBERS")
+        return [dict(zip(row[::2], row[1::2], strict=True)) for row in reply] if isinstance(reply, list) else []
+
+    def _knows_slow_nodes(self, node: int) -> bool:
+        """False for an earlier release."""
+        return all(b"slow" in row for row in self._members(node))
+
+    def _is_named_slow(self, sick: int, witness: int) -> bool:
+        return any(row[b"id"] == self._nodes.id_of(sick) and row.get(b"slow") for row in self._members(witness))
+
+    def _await_failover(self, sick: int, witness: int, deadline: float) -> list[str]:
+        nodes, number = self._nodes, self._nodes.id_of(sick)
+
+        def has_failed_over() -> bool:
+            leaders = [each["leader-id"] for each in nodes.shards.reported(witness) if len(each["replicas"]) > 1]
+            return number not in leaders and self._is_named_slow(sick, witness)
+
+        try:
+            wait_until(has_failed_over, "it still leads, or is not named as slow", max(1, deadline - time.monotonic()))
+        except TimeoutError as error:
+            return [str(error)]
+        return []
 
     def _wait_until_idle(self, node: int) -> None:
         """Wait for the shards to quiesce, except the first, which takes much longer."""

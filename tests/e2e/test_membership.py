@@ -387,5 +387,6 @@ def test_members_prints_a_human_readable_table(alone: Server) -> None:
         "snapshot",
         "forgetful",
         "stall",
+        "slow",
     ]
     assert text.splitlines()[1].split()[:3] == ["1", f"127.0.0.1:{alone.port}", "leader"]

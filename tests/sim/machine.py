@@ -19,14 +19,16 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec import structs
 
+from redraft.cluster.reports import DISK
 from redraft.config.settings import Settings
 from redraft.errors import CorruptDataError, DiskFullError, OldCopyError, RedraftError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, NodeId
 from redraft.keyspace.cache.value_cache import NO_LIMIT
 from redraft.levels import NEWEST
 from redraft.node.base.credentials import Cluster as ClusterName
-from redraft.node.base.disk_state import BACKGROUND_SYNC, INLINE_WRITE, PROBE
+from redraft.node.base.disk_state import BACKGROUND_SYNC, INLINE_WRITE, PROBE, SLOW_SYNC_NS
 from redraft.node.base.jobs import Job
+from redraft.node.base.process_info import PROBED_CPU_MS, Delay
 from redraft.node.base.state import ShutdownRequest
 from redraft.node.lifecycle import begin_to_serve, flush_at_stop
 from redraft.node.loop.raft_timing import raft_config
@@ -98,6 +100,23 @@ class Speeds(NamedTuple):
     """Additional time per entry byte, on top of the fsync."""
 
 
+class MachineProcess(DiskSpace):
+    """What a machine's processes can measure of it."""
+
+    def __init__(self, machine: Machine) -> None:
+        super().__init__()
+        self._machine = machine
+
+    def probe(self, cause: str) -> Delay:
+        """Draw the duration of an fsync, or add the wait for the CPU to the probe's work."""
+        machine = self._machine
+        if cause == DISK:
+            delay_ms = machine.random.randint(*machine.speeds.fsync_ns) // MS
+        else:
+            delay_ms = PROBED_CPU_MS + machine.wake_ns // MS
+        return Delay(delay_ms, delay_ms)
+
+
 class ServerEnd:
     """The server side of an inbound connection."""
 
@@ -147,7 +166,7 @@ class Machine:
         """While the disk hangs, the completions that wait for it."""
         self.is_sick = False
         """Whether it has a lasting fault of `sim.sick_nodes`."""
-        self.space = DiskSpace()
+        self.space = MachineProcess(self)
         self.settings: dict[str, Any] = {}
         """This machine's overrides of the cluster settings."""
         self.allows_stale_reads = False
@@ -549,6 +568,10 @@ class Machine:
     def hang_disk(self) -> None:
         """Complete no fsync, job or startup until `release_disk`."""
         self.hung_operations = []
+        self.schedule_disk_probe()
+
+    def schedule_disk_probe(self) -> None:
+        """Run the watchdog's next probe. The earlier ones are omitted, since they find nothing."""
         timeout_ns = self.node.settings.node_stall_timeout * MS
         self.events.after(self.random.randint(0, timeout_ns // PROBES_PER_TIMEOUT), self._probe_disk, self.boot)
 
@@ -557,6 +580,8 @@ class Machine:
             began_ns = self.node.disk.began_ns
             began_ns[PROBE] = self.clock.outside_ns()
             self.hung_operations.append(partial(began_ns.__setitem__, PROBE, 0))
+        elif boot == self.boot and self.up and self.speeds.fsync_ns[0] > SLOW_SYNC_NS:
+            self.node.disk.has_synced_slowly = True
 
     def release_disk(self) -> None:
         """Complete the operations that have hung."""
@@ -778,6 +803,8 @@ class Machine:
         if boot != self.boot or self._hangs(self._fsynced, what):
             return
         began_ns = self.node.disk.began_ns
+        if self.clock.outside_ns() - max(began_ns[INLINE_WRITE], began_ns[BACKGROUND_SYNC]) > SLOW_SYNC_NS:
+            self.node.disk.has_synced_slowly = True
         began_ns[INLINE_WRITE] = began_ns[BACKGROUND_SYNC] = 0
         try:
             self.disk.sync(min(mark, self.disk.mark()))
@@ -896,7 +923,7 @@ class Machine:
         if boot != self.boot:
             return
         if self.paused or self._in_tick:
-            self.events.after(MS, self._job_done, what)
+            self._deferred.append((boot, partial(self._job_done, what)))
             return
         self.cluster.before(self)
         del self._jobs[id(job)]

@@ -4,6 +4,7 @@ Half of them come amid the other faults, which checks safety. For the rest, the 
 must then stay available beside the sick node, while the workloads and migrations continue:
 
 * After `node-stall-timeout`, a node whose disk hangs leads no group that has a quorum without it.
+* So does a node whose disk or CPU is far slower than the others', within `SLOW_FAILOVER_NS`.
 * The other nodes and the gateways then serve a key of each shard, and the keys of a script that the sick node received.
   They may have to retry, since gateways keep failing and the network keeps its delays.
 * If a shard needs the sick node, they answer within the bound on waits, possibly with an error.
@@ -17,7 +18,8 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from redraft.cluster.view_assembly import is_quorum
-from redraft.levels import TRANSACTIONS
+from redraft.levels import SLOW_NODES, TRANSACTIONS
+from redraft.node.base.disk_state import SLOW_SYNC_NS
 from redraft.node.base.wait_limit import FAILOVER_MS
 from redraft.node.status.readiness import why_not_ready
 from sim.dials import PeerDial
@@ -40,9 +42,12 @@ POLL_NS = 500 * MS
 HEALING_NS = 8 * SECOND
 RECOVERY_NS = 20 * SECOND
 """Allows for several elections with the longest timeout."""
+SLOW_FAILOVER_NS = 30 * SECOND
 USER_TIMEOUT_NS = 6 * SECOND
 """When the kernel ends a silent keepalive connection."""
 UNAVAILABLE = ("CLUSTERDOWN", "UNKNOWN", "TRYAGAIN", "BUSY", "LOADING")
+STARVED_NS = 50 * MS
+"""A node that waits this long for the CPU is far slower than a healthy one."""
 SCRIPT = "for _, key in ipairs(KEYS) do redis.call('INCR', key) end"
 
 Undo = Callable[[], None]
@@ -56,7 +61,9 @@ def hang_disk(machine: Machine, _random: Random) -> Undo:
 
 
 def slow_down_disk(machine: Machine, random: Random) -> Undo:
-    speeds, machine.speeds = machine.speeds, Speeds((50 * MS, random.choice((200, 900)) * MS), (100 * MS, 3 * SECOND))
+    speeds, machine.speeds = machine.speeds, Speeds((100 * MS, random.choice((200, 900)) * MS), (100 * MS, 3 * SECOND))
+    if machine.up:
+        machine.schedule_disk_probe()
     return lambda: setattr(machine, "speeds", speeds)
 
 
@@ -172,6 +179,18 @@ class SickNodes(RecurringEvents):
         confs = [raft.conf for each in self._cluster.up() for _, raft in each.rafts() if not raft.conf.is_unknown]
         return self._is_healthy(but=sick) and all(is_quorum(conf, healthy) for conf in confs)
 
+    def _check_slow(self, sick: Machine, name: str) -> Steps:
+        cluster, is_needed = self._cluster, False
+        sick.syncs_inline &= sick.speeds.fsync_ns[0] < SLOW_SYNC_NS  # as `LogWriter` chooses
+
+        def has_failed_over() -> bool:
+            nonlocal is_needed
+            is_needed = is_needed or not self._can_do_without(sick)
+            return is_needed or sick not in map(cluster.leader, cluster.groups)
+
+        require((yield from self._await(has_failed_over, SLOW_FAILOVER_NS)), f"{name} keeps leading")
+        self._chaos.injected["slow node checks"] = self._chaos.injected.get("slow node checks", 0) + (not is_needed)
+
     def _check(self, sick: Machine, fault: Callable[[Machine, Random], Undo]) -> Steps:
         cluster, name = self._cluster, f"m{sick.number} ({fault.__name__})"
         keys = [*{cluster.group_of(key): key for key, _ in zip(self._names, range(20), strict=False)}.values()]
@@ -188,6 +207,8 @@ class SickNodes(RecurringEvents):
                 lambda: sick not in map(cluster.leader, cluster.groups), 5 * self._timeout_ns() // 4 + RECOVERY_NS
             )
             require(has_failed_over or not self._can_do_without(sick), f"{name} keeps leading")
+        elif (fault is slow_down_disk or sick.wake_ns >= STARVED_NS) and sick.node.table.level >= SLOW_NODES:
+            yield from self._check_slow(sick, name)
         yield self._random.randint(0, 5 * SECOND)
         is_needed = not self._can_do_without(sick)
         wanted = [(each, key) for each in [*others, *cluster.gateways.values()] for key in keys]

@@ -13,7 +13,13 @@ from redraft.cli.common.survey import Connect, Probe, Survey, best_view, read_re
 from redraft.cli.common.versions import Row, read_shards
 from redraft.cluster.reports import MemberStatus
 from redraft.cluster.view import ClusterView, NodeSummary
-from redraft.cluster.view_assembly import DESPITE_QUORUM, describe_unavailable, replication_problem, stall_problem
+from redraft.cluster.view_assembly import (
+    DESPITE_QUORUM,
+    describe_unavailable,
+    replication_problem,
+    slow_problem,
+    stall_problem,
+)
 from redraft.node.status.readiness import FREE_PERCENT
 from redraft.node.status.transactions import MAX_UNDECIDED_MS
 
@@ -87,7 +93,7 @@ def check_cluster(node: NodeClient, connect: Connect) -> HealthReport:
         row = _row(summary.member, probe)
         rows.append(_with_shard_counts(row, summary) if len(view.shards) > 1 else row)
         problems += _node_problems(summary.member, probe, has_leader=has_leader)
-        problems += _access_problems(summary.member, probe.status)
+        problems += _external_problems(summary.member, probe.status)
     statuses = [found.probes[row["id"]].status for row in rows]
     archivers = {each.get("archive-status", "off") for each in statuses}
     if has_leader and "standby" in archivers and archivers <= {"standby", "off"}:
@@ -131,13 +137,14 @@ def check_node(node: NodeClient) -> HealthReport:
         return HealthReport(here, [], DEGRADED, [problem])
     problems = _node_problems(member, Probe(here), has_leader=False)
     state = DEGRADED if problems else HEALTHY
-    warnings = [*_access_problems(member, here), *_warnings([here])]  # a restart would not help
+    warnings = [*_external_problems(member, here), *_warnings([here])]
     return HealthReport(here, [_row(member, Probe(here))], state, problems, warnings=warnings)
 
 
-def _access_problems(member: MemberStatus, status: Row) -> list[str]:
-    warning = status.get("access-warning")
-    return [f"node {member.id} at {member.address}: {warning}"] if warning else []
+def _external_problems(member: MemberStatus, status: Row) -> list[str]:
+    """Describe the problems of one node that its restart would not solve."""
+    name, slow, warning = f"node {member.id} at {member.address}", slow_problem(member), status.get("access-warning")
+    return ([f"{name} {slow}"] if slow else []) + ([f"{name}: {warning}"] if warning else [])
 
 
 def _row(known: MemberStatus, probe: Probe) -> Row:

@@ -14,6 +14,7 @@ ENTRY_COPIES = 2
 """An entry is on disk twice until it is compacted: in the write-ahead log and a table, or in the log and the image."""
 INLINE_WRITE, BACKGROUND_SYNC, PROBE, DETECTED_STALL = DISK_OPERATIONS = range(4)
 """The indexes of `DiskState.began_ns`. The first covers a log write or an fsync that blocks the event loop."""
+SLOW_SYNC_NS = 30_000_000
 
 
 class DiskState:
@@ -49,6 +50,8 @@ class DiskState:
         its word, and the keepalive sidecar reads them all."""
         self.stalled_ms = 0
         """For how long an operation has been unfinished, once that exceeds `node-stall-timeout`; otherwise 0."""
+        self.has_synced_slowly = False
+        """Set by any thread whose fsync has taken over `SLOW_SYNC_NS`, and cleared once the node has noticed."""
 
     def has_reclaimed_since(self, reclaim_round: int) -> bool:
         """Whether the garbage that existed during that round is gone, as far as possible."""

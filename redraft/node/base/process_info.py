@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple, Protocol
 
 FSYNC_BUCKETS = 32
+PROBED_CPU_MS = 10
 
 
 class FsyncHistogram:
@@ -36,6 +37,13 @@ class StoreNeeds(NamedTuple):
     """The number of nodes that share the free space."""
     reclaim_round: int = 0
     """How often all stores have been visited to reclaim space."""
+
+
+class Delay(NamedTuple):
+    """The bounds on how long a small fsync takes, or on how long a process needs to get `PROBED_CPU_MS` of CPU time."""
+
+    least_ms: int = 0
+    most_ms: int = 0
 
 
 class ProcessInfo(Protocol):
@@ -88,6 +96,9 @@ class ProcessInfo(Protocol):
 
     def cpu_seconds(self) -> dict[str, float]:
         """CPU time: `sys` and `user` of the process, and the same of its children and its main thread."""
+
+    def probe(self, cause: str) -> Delay:
+        """Measure the disk or the CPU (`SLOW_CAUSES`). Takes up to a few seconds; may run in any thread."""
 
     def buffer_bytes(self) -> int:
         """The memory used by the log: entries cached for peers, and write buffers."""
@@ -142,6 +153,10 @@ class NoProcess:
     def cpu_seconds(self) -> dict[str, float]:
         """There is no process whose CPU time could be measured."""
         return {}
+
+    def probe(self, cause: str) -> Delay:
+        """There is nothing that could be slow."""
+        return Delay()
 
     def buffer_bytes(self) -> int:
         """There is no log store that could buffer writes."""

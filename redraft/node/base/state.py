@@ -93,7 +93,7 @@ class NodeState(Generic[S_co]):
         self.reports_flush_lag = False
         """Whether this node asks its peers to stall writes."""
         self.is_apply_behind = False
-        """Whether a local replica has yet to apply entries that had to wait for a flush or for disk space."""
+        """Whether a local replica lags: it had to wait for a flush or for disk space, or this node is slow."""
         self.is_repairing_log = False
         """Whether the log store is being rebuilt. Nothing becomes durable meanwhile."""
         self.shutdown_requested: ShutdownRequest | None = None

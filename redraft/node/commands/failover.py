@@ -48,7 +48,7 @@ def _choose_successors(node: Node, target: tuple[str, int] | None) -> dict[int, 
     for shard_ctx in node.listed_shards():
         if shard_ctx.shard.raft.leader is None:
             continue
-        ranked = sorted(shard_ctx.leadership.transfer_candidates(shard_ctx.shard.raft), reverse=True)
+        ranked = shard_ctx.leadership.transfer_candidates(shard_ctx.shard.raft)
         candidates = [peer for _, peer in ranked if node.network.queries.can_reach(peer)]
         if not candidates:
             raise CommandError("ERR FAILOVER requires connected replicas.")

@@ -25,6 +25,9 @@ from redraft.node.shards.context import ShardContext
 
 log = logging.getLogger("redraft.node")
 
+SUSPECT_MS = 1000
+"""An operation of this age is reported to `node.peers.slow_nodes` without waiting for its end."""
+
 
 class DiskStall:
     """Maintains `DiskState.stalled_ms`."""
@@ -45,11 +48,14 @@ class DiskStall:
         unfinished: list[Hashable] = [*filter(None, disk.began_ns[:DETECTED_STALL]), *node.memory.prefetcher.running]
         if node.is_repairing_log:
             unfinished.append(self._log_repair.began_ns)
-        if not (unfinished or self._ages_ms):
+        if not (unfinished or self._ages_ms or disk.has_synced_slowly):
             return
         step_ms, ages = self._take_elapsed_ms(), self._ages_ms
         self._ages_ms = {each: ages[each] + step_ms if each in ages else 0 for each in unfinished}
         oldest_ms = max(self._ages_ms.values(), default=0)
+        if disk.has_synced_slowly or oldest_ms >= SUSPECT_MS:
+            disk.has_synced_slowly = False
+            node.network.slow_nodes.suspect_disk()
         if oldest_ms >= node.settings.node_stall_timeout:
             if not disk.stalled_ms:
                 self._begin(oldest_ms)

@@ -103,7 +103,7 @@ class GracefulShutdown:
         if not transfer_candidates:
             return False
         try:
-            leadership.transfer_leadership(raft, max(transfer_candidates)[1])
+            leadership.transfer_leadership(raft, transfer_candidates[0][1])
         except RaftError:
             return False
         return True

@@ -20,6 +20,7 @@ from collections.abc import Callable
 
 from redraft.node.core import NodeCore
 from redraft.node.loop.quiescence import Quiescence
+from redraft.node.peers.slow_nodes import LATE_TICK_NS
 from redraft.node.shards.context import ShardContext
 from redraft.node.transport.keepalive import ASLEEP_INTERVALS
 
@@ -61,6 +62,8 @@ class RaftTicker:
     def tick(self) -> None:
         """Execute a tick. However long it takes, at least half an interval is left before the next."""
         began_ns, tick_ns = self._node.clock.monotonic_ns(), self._tick_ns
+        if began_ns - self.next_ns > LATE_TICK_NS:
+            self._node.network.slow_nodes.on_late_tick(began_ns - self.next_ns)
         self.is_minor = self._ahead == 1 and began_ns < min(self._minor_until_ns, self.next_ns + tick_ns // 2)
         if not self.is_minor:
             config = self._node.config.raft.config

@@ -133,6 +133,7 @@ class WriteStall:
 
     def _update_behind(self) -> None:
         node = self._node
-        if node.is_apply_behind != (is_behind := bool(self._pacer.paused) or node.disk.is_behind):
+        is_behind = bool(self._pacer.paused) or node.disk.is_behind or node.network.slow_nodes.is_slow
+        if node.is_apply_behind != is_behind:
             node.is_apply_behind = is_behind
             node.on_mode_changed()

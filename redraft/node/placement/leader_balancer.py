@@ -11,7 +11,10 @@ alone would leave some needing a second election.
 Leadership is not balanced in a single-shard cluster, nor for a shard with a pending migration, where a leader change at
 either end would restart the copy, nor for one whose leader an operator chose (`leader_transfer`).
 
-Invariant: a node leads for `MIN_TENURE_NS` before transferring, so an unstable preferred leader causes at most one
+A slow node (`node.peers.slow_nodes`) transfers all its groups to faster ones, without these exceptions, and is given
+none until it has recovered. The other shards stay where they are. With a single shard, it then asks for that back.
+
+Invariant: a node leads for `MIN_TENURE_NS` before balancing, so an unstable preferred leader causes at most one
 transfer in that time.
 """
 
@@ -21,8 +24,9 @@ import logging
 from contextlib import suppress
 
 from redraft.cluster.replica_placement import preferred_leaders
-from redraft.ids import NO_NODE, GroupId, NodeId
+from redraft.ids import NO_NODE, GroupId, NodeId, Term
 from redraft.node.core import NodeCore
+from redraft.node.placement.leader_transfer import HAND_OVER
 from redraft.node.shards.context import ShardContext
 from redraft.raft.errors import RaftError
 
@@ -48,6 +52,11 @@ class LeaderBalancer:
         """When this node became each shard's leader or last attempted a transfer."""
         self._preferred_leaders: tuple[int, dict[NodeId, dict[GroupId, NodeId]]] = (0, {})
         """Cache: the metadata version, and the preferred leaders for each excluded node."""
+        self._slow_nodes = node.network.slow_nodes
+        self._resigned_term = Term(0)
+        """The term in which this node last gave up the first shard because it was slow."""
+        self._slow_nodes.found_slow.subscribe(self._resign_all)
+        self._slow_nodes.recovered.subscribe(self._take_back)
 
     def add_shard(self, shard_ctx: ShardContext) -> None:
         """Follow a shard's leader."""
@@ -72,7 +81,8 @@ class LeaderBalancer:
         for shard_ctx in [*self._unsettled]:
             group, raft = shard_ctx.shard.group, shard_ctx.shard.raft
             if raft.leader is None and raft.leader_id != NO_NODE:
-                raft.successor = self.preferred_leaders(raft.leader_id).get(group, NO_NODE)
+                successor = self.preferred_leaders(raft.leader_id).get(group, NO_NODE)
+                raft.successor = NO_NODE if successor in self._slow_nodes.causes else successor
             if not shard_ctx.is_effective_leader() or shard_ctx.leadership.is_pinned():
                 self._since_ns.pop(group, None)
             elif now_ns - self._since_ns.setdefault(group, now_ns) >= MIN_TENURE_NS and group not in moving:
@@ -84,14 +94,10 @@ class LeaderBalancer:
                 del self._unsettled[shard_ctx]
 
     def transfer_leadership(self, shard_ctx: ShardContext) -> None:
-        """Transfer a shard to its preferred leader, if that node has caught up, has disk space and a correct clock."""
+        """Transfer a shard to its preferred leader, if that node has caught up and is fit to lead."""
         raft = shard_ctx.shard.raft
         preferred = self.preferred_leaders().get(shard_ctx.shard.group, raft.id)
-        if (
-            preferred == raft.id
-            or preferred in self._node.disk.full_nodes
-            or self._node.network.clock_offsets.is_peer_skewed(preferred)
-        ):
+        if preferred == raft.id or self._is_unfit(preferred):
             return
         if not any(
             transferee == preferred and match >= raft.commit_index
@@ -101,3 +107,30 @@ class LeaderBalancer:
         log.info("shard %d: transferring leadership to node %d to balance leaders", shard_ctx.shard.group, preferred)
         with suppress(RaftError):
             shard_ctx.leadership.transfer_leadership(raft, preferred)
+
+    def _is_unfit(self, peer: NodeId) -> bool:
+        """Whether a peer is slow, or lacks disk space or a correct clock."""
+        node = self._node
+        is_skewed = node.network.clock_offsets.is_peer_skewed(peer)
+        return is_skewed or peer in node.disk.full_nodes or peer in self._slow_nodes.causes
+
+    def _resign_all(self, faster: list[NodeId]) -> None:
+        """Transfer the groups that this node leads to faster nodes. A group that has none is not woken."""
+        node = self._node
+        avoided = {peer for peer in node.config.metadata.nodes if peer not in faster or self._is_unfit(peer)}
+        if node.shards[0].shard.raft.leader is not None:
+            self._resigned_term = node.shards[0].shard.raft.term
+        for shard_ctx in node.shards:
+            raft = shard_ctx.shard.raft
+            if raft.leader is not None and not avoided.issuperset(raft.conf.voters):
+                shard_ctx.activate()
+                shard_ctx.leadership.resign(
+                    avoided, self.preferred_leaders(node.id).get(shard_ctx.shard.group, NO_NODE)
+                )
+        node.shards[0].leadership.resign(avoided)  # the metadata group, if this node leads no shard
+
+    def _take_back(self) -> None:
+        """Ask for a cluster's only shard, unless its leader has changed again."""
+        node, shard = self._node, self._node.shards[0].shard
+        if not node.is_sharded() and self._resigned_term and shard.raft.term == self._resigned_term + 1:
+            node.network.queries.tell(HAND_OVER, shard.group, [shard.raft.leader_id])

@@ -106,6 +106,8 @@ class LeaderTransfers:
             respond(f"ERR node {node.id} is shutting down")
         elif self._node.network.clock_offsets.is_skewed:
             respond(f"ERR node {node.id} cannot lead while its clock is out of sync")
+        elif cause := node.network.slow_nodes.causes.get(node.id):
+            respond(f"ERR node {node.id} cannot lead while its {cause} is slow")
         elif leader == NO_NODE:
             respond(f"CLUSTERDOWN shard {group} has no leader that node {node.id} can reach")
         else:

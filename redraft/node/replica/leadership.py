@@ -246,16 +246,16 @@ class Leadership:
                     raft.transfer_leader(transferee)
             self.refresh()
 
-    def resign(self, avoiding: Collection[NodeId] = ()) -> None:
-        """Transfer this shard and the metadata group, if this node leads them, to the most up-to-date candidate."""
+    def resign(self, avoiding: Collection[NodeId] = (), preferring: NodeId = NO_NODE) -> None:
+        """Transfer this shard and the metadata group, if this node leads them, to the best candidate."""
         for raft in (self._shard.raft, self._node.config.raft):
-            if candidates := [each for each in self.transfer_candidates(raft) if each[1] not in avoiding]:
+            if candidates := [peer for _, peer in self.transfer_candidates(raft) if peer not in avoiding]:
                 with suppress(RaftError):
-                    self.transfer_leadership(raft, max(candidates)[1])
+                    self.transfer_leadership(raft, preferring if preferring in candidates else candidates[0])
 
     def transfer_candidates(self, raft: RaftNode) -> list[tuple[int, NodeId]]:
-        """The candidates for a leadership transfer, as (match index, id). Members that are leaving the group or the
-        cluster are excluded, because they would transfer it back."""
+        """The candidates for a leadership transfer, as (match index, id): the most up-to-date first, and slow nodes
+        last. Members that are leaving the group or the cluster are excluded, because they would transfer it back."""
         leader = raft.leader
         if leader is None:
             return []
@@ -264,7 +264,7 @@ class Leadership:
         leaving = {*table.leaving()}
         if record is not None and raft is self._shard.raft:
             leaving.update(record.leaving)
-        return [
+        candidates = [
             (progress.match, node)
             for node, progress in leader.followers.items()
             if progress.state is ProgressState.REPLICATE
@@ -274,6 +274,8 @@ class Leadership:
             and node not in raft.amnesiac_peers
             and self._peers.linked(node)
         ]
+        slow = self._node.network.slow_nodes.causes
+        return sorted(candidates, key=lambda each: (each[1] not in slow, each), reverse=True)
 
     def _on_leader_changed(self, before: NodeId, term: Term) -> None:
         self.changed.emit()
@@ -359,7 +361,7 @@ class Leadership:
             return
         self._hands_over_ns = now_ns + self._again_ns
         self._again_ns = min(2 * self._again_ns, MAX_AGAIN_NS)
-        transferee = max(right)[1]
+        transferee = right[0][1]
         log.warning("this node's wall clock is skewed; transferring leadership to node %d", transferee)
         try:
             self.transfer_leadership(raft, transferee)

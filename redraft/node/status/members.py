@@ -43,6 +43,7 @@ def member_statuses(local: Node) -> list[MemberStatus]:
                 _snapshot_progress(local, node),
                 local.network.state_loss.is_amnesiac(node),
                 local.network.members.stall_of(node),
+                local.network.slow_nodes.causes.get(node, ""),
             )
         )
     return found

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 
 from redraft import __version__
-from redraft.cluster.reports import STALL_CAUSES
+from redraft.cluster.reports import SLOW_CAUSES, STALL_CAUSES
 from redraft.common.metric import COUNTER, GAUGE, HISTOGRAM, Family, Metric, Samples, histogram
 from redraft.common.request_latency import STAGES
 from redraft.node.node import Node
@@ -165,6 +165,12 @@ def _nodes_stalled(node: Node) -> Samples:
     return [((str(each), cause), members.stall_of(each) == cause) for each in nodes for cause in STALL_CAUSES]
 
 
+def _nodes_slow(node: Node) -> Samples:
+    causes = node.network.slow_nodes.causes
+    nodes = sorted({node.id, *node.network.members.peer_addresses()})
+    return [((str(each), cause), causes.get(each) == cause) for each in nodes for cause in SLOW_CAUSES]
+
+
 def _last_pause_seconds(node: Node) -> float:
     return node.config.metadata.last_pause_us() / 1e6
 
@@ -284,6 +290,9 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
     (Metric("redraft_node_stalled", GAUGE,
         "1 if the member's disk or process has been stalled for node-stall-timeout.", ("node", "cause")),
      _nodes_stalled),
+    (Metric("redraft_node_slow", GAUGE,
+        "1 if the member's disk or CPU is several times slower than a majority's.", ("node", "cause")),
+     _nodes_slow),
     _scalar("redraft_clock_offset_seconds", GAUGE, "How far this node's clock is ahead of the majority's.",
         lambda node: node.network.clock_offsets.offset_ms / 1000),
     _scalar("redraft_feature_level", GAUGE, "Cluster feature level; rises once all nodes are upgraded.",

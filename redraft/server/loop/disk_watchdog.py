@@ -20,7 +20,7 @@ from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 
 from redraft.error_codes import DISK_HUNG
-from redraft.node.base.disk_state import PROBE
+from redraft.node.base.disk_state import PROBE, SLOW_SYNC_NS
 from redraft.node.node import Node
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.connection import RECEIVE_BYTES, Listener
@@ -71,6 +71,8 @@ class DiskWatchdog:
             with suppress(OSError), tempfile.TemporaryFile(buffering=0, dir=self._directory) as file:
                 file.write(b"\0")
                 os.fdatasync(file.fileno())
+            if node.clock.monotonic_ns() - began_ns[PROBE] > SLOW_SYNC_NS:
+                node.disk.has_synced_slowly = True
             began_ns[PROBE] = 0
 
     def _watch(self) -> None:

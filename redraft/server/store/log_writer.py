@@ -27,7 +27,7 @@ import trio
 from redraft.common.clock import SystemClock
 from redraft.config.settings import Settings
 from redraft.errors import RedraftError
-from redraft.node.base.disk_state import BACKGROUND_SYNC, INLINE_WRITE, DiskState
+from redraft.node.base.disk_state import BACKGROUND_SYNC, INLINE_WRITE, SLOW_SYNC_NS, DiskState
 from redraft.node.base.process_info import FsyncHistogram
 from redraft.node.shards.ready_loop import Persist
 from redraft.storage.log_store import GroupUpdate, LogStore
@@ -120,6 +120,8 @@ class LogWriter:
         self._unsynced = False  # before the fsync, which may miss what the node's thread writes meanwhile
         self._store.sync()
         self.last_ns = _now_ns() - started_ns
+        if self.last_ns > SLOW_SYNC_NS:
+            self.disk.has_synced_slowly = True
         self.durations.record(self.last_ns)
         self.mean_ns += (self.last_ns - self.mean_ns) * MEAN_WEIGHT
         self.fsyncs += 1

@@ -35,6 +35,8 @@ SCENARIOS = {
         Scenario(sickness.hung_follower, (0,)),
         Scenario(sickness.hung_leader, (0, 3)),
         Scenario(sickness.hung_sole_replica, (1,)),
+        Scenario(sickness.slow_leader, (0, 3)),
+        Scenario(sickness.equally_slow, (0, 3)),
         Scenario(sickness.stalling_request, (0, 3)),
         Scenario(sickness.dead_links, (0, 1, 3)),
         Scenario(failover.killed_leader, (0, 1, 3)),

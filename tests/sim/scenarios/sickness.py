@@ -1,10 +1,10 @@
-"""Scenarios with a node that keeps running although its disk hangs or its links are dead."""
+"""Scenarios with a node that keeps running although its disk hangs, it is slow, or its links are dead."""
 
 from __future__ import annotations
 
 from unittest import mock
 
-from redraft.cluster.reports import DISK
+from redraft.cluster.reports import CPU, DISK
 from redraft.error_codes import NO_LEADER
 from redraft.ids import GroupId, NodeId
 from redraft.node.base.wait_limit import FAILOVER_MS
@@ -12,10 +12,10 @@ from redraft.node.forwarding.request_handler import RequestHandler
 from redraft.node.transport.outbox import Request
 from sim.events import MS, SECOND
 from sim.invariants import require
-from sim.machine import Machine
-from sim.scenarios.driver import COORDINATOR, NODES, PROMPT_NS, SHARDS, TIMEOUT_NS, Driver, expect
+from sim.machine import WAKE_NS, Machine, Speeds
+from sim.scenarios.driver import COORDINATOR, NODES, PROMPT_NS, RECOVERY_NS, SHARDS, TIMEOUT_NS, Driver, expect
 from sim.scenarios.operations import KEYED, script, transaction
-from sim.sick_nodes import silence_links
+from sim.sick_nodes import SLOW_FAILOVER_NS, silence_links
 
 STALL_MS = 4000
 DETECTION_NS = 5 * STALL_MS // 4 * MS + 4 * SECOND
@@ -92,6 +92,70 @@ def hung_sole_replica(driver: Driver) -> None:
         has_error = any(str(each).startswith(("UNKNOWN", "CLUSTERDOWN")) for each in request.replies[-1:])
         require(has_error, f"a request beside a hung disk gets {request.replies} instead of an error")
     driver.send(3, ("INCR", other)).result(PROMPT_NS)
+
+
+def _slow_down(machine: Machine, cause: str) -> None:
+    if cause == DISK:
+        machine.speeds, machine.syncs_inline = Speeds(fsync_ns=(SECOND, SECOND)), False  # as `LogWriter` chooses
+        machine.schedule_disk_probe()
+    else:
+        machine.wake_ns = 150 * MS
+
+
+def _leaders(driver: Driver) -> list[tuple[int, int] | None]:
+    """The leader and the term of each group."""
+    leaders = {group: driver.cluster.leader(group) for group in driver.cluster.groups}
+    return [(each.number, each.node.rafts[group].term) if each else None for group, each in leaders.items()]
+
+
+def _write_for(driver: Driver, seconds: int, node: int, keys: list[str], within_ns: int = RECOVERY_NS) -> None:
+    end_ns = driver.cluster.events.now_ns + seconds * SECOND
+    while driver.cluster.events.now_ns < end_ns:
+        driver.send(node, *driver.random.choice(KEYED)(*keys)).result(within_ns)
+        driver.run(1000)
+
+
+def slow_leader(driver: Driver) -> None:
+    """A slow node gives up all its groups, busy or quiesced, and gets a shard back once, after it has recovered."""
+    cluster, keys, cause = driver.cluster, driver.keys(*SHARDS), driver.random.choice((DISK, CPU))
+    driver.call(1, "REDRAFT", "BALANCE-LEADERS")
+    driver.run(driver.random.choice((1000, 15_000)))
+    sick = driver.random.choice([cluster.leader(group) for group in cluster.groups])
+    assert sick is not None
+    healthy = driver.random.choice([each for each in NODES if each != sick.number])
+    led, is_busy = [each for each in SHARDS if cluster.leader(GroupId(each)) is sick], driver.random.random() < 0.6
+    _slow_down(sick, cause)
+    end_ns = cluster.events.now_ns + SLOW_FAILOVER_NS
+    while {sick, None}.intersection(map(cluster.leader, cluster.groups)) or not sick.node.network.slow_nodes.is_slow:
+        require(cluster.events.now_ns < end_ns, f"a node with a slow {cause} keeps leading")
+        for key in keys if is_busy else ():
+            driver.send(healthy, ("INCR", key))
+        driver.run(300)
+    driver.run(3000)
+    leaders = _leaders(driver)
+    _write_for(driver, 25, healthy, keys, PROMPT_NS)
+    expect(_leaders(driver), leaders, "the leaders beside a slow node")
+    for each in cluster.up():
+        expect(each.node.network.slow_nodes.causes, {sick.id: cause}, f"the slow nodes according to m{each.number}")
+
+    sick.speeds, sick.wake_ns = Speeds(), WAKE_NS
+    driver.run(8000)
+    expect(_leaders(driver), leaders, "the leaders just after a recovery")
+    driver.run(25_000)
+    returned = [(sick.number, each[1] + 1) if each and group in led else each for group, each in enumerate(leaders)]
+    expect(_leaders(driver), returned, "the leaders after a recovery")
+
+
+def equally_slow(driver: Driver) -> None:
+    """No leader moves if all nodes are slow, or all but one."""
+    cause, leaders = driver.random.choice((DISK, CPU)), _leaders(driver)
+    for node in driver.random.sample(NODES, driver.random.choice((3, 4))):
+        _slow_down(driver.machines[node], cause)
+    for key in driver.keys(*SHARDS) * 8:
+        driver.call(COORDINATOR, "INCR", key)
+        driver.run(500)
+    expect(_leaders(driver), leaders, "the leaders of equally slow nodes")
+    expect([each.node.network.slow_nodes.causes for each in driver.cluster.up()], [{}] * 4, "the slow nodes")
 
 
 def stalling_request(driver: Driver) -> None:

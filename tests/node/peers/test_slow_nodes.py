@@ -1,0 +1,192 @@
+"""A node that is far slower than a majority gives up its leaderships, is named, and returns without flapping."""
+
+from __future__ import annotations
+
+import pytest
+
+from redraft.cluster.reports import CPU, DISK
+from redraft.node.base.process_info import Delay, NoProcess
+from redraft.node.peers import slow_nodes
+from redraft.node.status.cluster_view import gather_view
+from redraft.node.status.metrics import scrape
+from support.cross_shard import A, run
+from support.work import balanced_fleet
+
+
+class Machine(NoProcess):
+    def __init__(self):
+        self.delays = {DISK: Delay(), CPU: Delay(10, 10)}
+        self.probes = 0
+        self.used_seconds = 0
+
+    def probe(self, cause):
+        self.probes += 1
+        return self.delays[cause]
+
+    def cpu_seconds(self):
+        return {"user": self.used_seconds}
+
+
+def cluster(shards):
+    fleet = balanced_fleet(3, shards)
+    for world in fleet.worlds.values():
+        world.node.process = Machine()
+    return fleet
+
+
+def set_disks(fleet, *delays_ms):
+    for world, delay_ms in zip(fleet.worlds.values(), delays_ms, strict=True):
+        world.node.process.delays[DISK] = Delay(delay_ms, delay_ms)
+        world.node.disk.has_synced_slowly = delay_ms > 30
+
+
+def wait(fleet, seconds):
+    for _ in range(2 * seconds):
+        fleet.pass_time(500)
+        for world in fleet.worlds.values():
+            world.run_jobs()
+    fleet.settle()
+
+
+def leaders(fleet):
+    """Of the metadata group and each shard."""
+    return [raft.leader_id for raft in fleet[2].node.rafts.values()]
+
+
+def terms(fleet):
+    return [raft.term for raft in fleet[2].node.rafts.values()]
+
+
+def slow(fleet):
+    known = [world.node.network.slow_nodes.causes for world in fleet.worlds.values()]
+    assert known == known[:1] * 3
+    return known[0]
+
+
+def probes(fleet):
+    return [world.node.process.probes for world in fleet.worlds.values()]
+
+
+@pytest.mark.parametrize(("shards", "relieved"), [(1, [2]), (6, [2, 2, 3, 3, 2, 3])])
+def test_a_slow_node_spreads_its_groups_over_the_others_and_gets_its_shards_back(shards, relieved):
+    fleet = cluster(shards)
+    wait(fleet, 13)
+    before = leaders(fleet)
+    assert fleet[1].node.shards[-1].is_quiesced
+    set_disks(fleet, 1000, 1, 1)
+    wait(fleet, 8)
+    assert (slow(fleet), leaders(fleet)) == ({1: DISK}, [2, *relieved])
+    settled = terms(fleet)
+    wait(fleet, 30)
+    set_disks(fleet, 1, 1, 1)
+    wait(fleet, 10)
+    assert terms(fleet) == settled
+    wait(fleet, 22)
+    assert (slow(fleet), leaders(fleet)[1:]) == ({}, before[1:])
+    probed = probes(fleet)
+    wait(fleet, 10)
+    assert probes(fleet) == probed
+
+
+@pytest.mark.parametrize("delays_ms", [(1000, 1000, 1000), (1000, 500, 400), (1000, 1000, 1), (29, 0, 0)])
+def test_no_leader_moves_without_a_much_faster_majority(delays_ms):
+    fleet = cluster(3)
+    before = terms(fleet)
+    for _ in range(10):
+        set_disks(fleet, *delays_ms)
+        fleet[1].node.disk.has_synced_slowly = True
+        wait(fleet, 2)
+    assert (slow(fleet), terms(fleet)) == ({}, before)
+    assert max(probes(fleet)) <= 9
+
+
+def test_a_brief_slowdown_or_a_wait_for_the_gil_moves_no_leader():
+    fleet = cluster(1)
+    set_disks(fleet, 1000, 1, 1)
+    wait(fleet, 2)
+    fleet[1].node.process.delays[DISK] = Delay(0, 1000)
+    wait(fleet, 10)
+    assert (slow(fleet), leaders(fleet)) == ({}, [1, 1])
+
+
+def test_a_relapse_doubles_the_time_to_recover():
+    fleet, seconds = cluster(1), []
+    for _ in range(2):
+        set_disks(fleet, 1000, 1, 1)
+        wait(fleet, 16)
+        set_disks(fleet, 1, 1, 1)
+        seconds.append(0)
+        while slow(fleet):
+            wait(fleet, 1)
+            seconds[-1] += 1
+    assert 14 <= seconds[0] <= 22
+    assert 30 <= seconds[1] <= 42
+
+
+@pytest.mark.parametrize(("cpu_share", "expected"), [(0.1, {1: CPU}), (0.9, {})], ids=["starved", "busy"])
+def test_late_ticks_lead_to_a_probe_unless_the_node_is_using_the_cpu(cpu_share, expected):
+    fleet = cluster(1)
+    node = fleet[1].node
+    node.process.delays[CPU] = Delay(100, 100)
+    for _ in range(12):
+        node.process.used_seconds += cpu_share
+        node.network.slow_nodes.on_late_tick(500_000_000)
+        wait(fleet, 1)
+    assert (slow(fleet), any(probes(fleet))) == (expected, bool(expected))
+
+
+def test_nothing_is_probed_before_all_nodes_know_how(monkeypatch):
+    fleet = cluster(1)
+    monkeypatch.setattr(slow_nodes, "SLOW_NODES", fleet[1].node.config.metadata.level + 1)
+    set_disks(fleet, 1000, 1, 1)
+    wait(fleet, 3)
+    assert probes(fleet) == [0, 0, 0]
+
+
+@pytest.fixture
+def with_slow_node():
+    fleet = cluster(3)
+    set_disks(fleet, 1, 1, 1000)
+    wait(fleet, 8)
+    return fleet
+
+
+def test_the_view_and_the_metrics_name_the_node_and_the_cause(with_slow_node):
+    fleet, views = with_slow_node, []
+    fleet.cut(3)
+    fleet.heal()
+    fleet.settle()
+    gather_view(fleet[1].node, views.append)
+    fleet.settle()
+    assert views[0].problems == ["node 3 at 10.0.0.3:7000 has a slow disk, so it avoids leading: check its storage"]
+    (family,) = (each for each in scrape(fleet[1].node) if each and each.metric.name == "redraft_node_slow")
+    assert [labels for labels, value in family.samples if value] == [("3", DISK)]
+
+
+def test_a_slow_node_is_the_last_choice_as_a_leader(with_slow_node):
+    fleet = with_slow_node
+    assert [*map(str, run(fleet, "REDRAFT TRANSFER-SHARD 1 3"))] == ["ERR node 3 cannot lead while its disk is slow"]
+    first = fleet[1].node.shards[0]
+    assert [peer for _, peer in first.leadership.transfer_candidates(first.shard.raft)] == [2, 3]
+    fleet.kill(1)
+    wait(fleet, 4)
+    assert leaders(fleet) == [2, 2, 2, 2]
+
+
+def test_a_slow_node_answers_reads_without_waiting_for_its_own_disk(with_slow_node):
+    fleet = with_slow_node
+    fleet[3].hold = True
+    assert run(fleet, f"SET {A} 1", f"INCR {A}") == [b"OK", 2]
+    assert run(fleet, f"GET {A}", node=3) == [b"2"]
+
+
+def test_a_transfer_does_not_wait_for_the_fsync_in_progress():
+    fleet = cluster(1)
+    fleet[1].hold = True
+    run(fleet, "INCR n")
+    run(fleet, "INCR n")
+    first = fleet[1].node.shards[0]
+    first.leadership.resign(preferring=2)
+    fleet.pass_time(500)
+    assert run(fleet, "GET n", node=2) == [b"2"]
+    assert leaders(fleet)[1] == 2
