@@ -233,7 +233,9 @@ class App(BaseApp):
         def add_staging(shard_ctx: ShardContext) -> None:
             group = shard_ctx.shard.group
             place = stagings[group] = SnapshotStaging(node, shard_ctx, storages[group])
-            shard_ctx.flushed.subscribe(place.tidy, reclaimer.on_flushed, partial(self._process.on_flushed, node))
+            shard_ctx.flushed.subscribe(
+                place.tidy, partial(reclaimer.on_flushed, shard_ctx), partial(self._process.on_flushed, node)
+            )
 
         for shard_ctx in node.shards:
             add_staging(shard_ctx)

@@ -13,7 +13,7 @@ unchanged, as does a crash within one.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from itertools import pairwise
 from typing import cast
 
@@ -37,11 +37,13 @@ WORTHWHILE_DIVISOR = 4
 Steps = Generator[None, None, None]
 Exclusive = Callable[[], AbstractContextManager[None]]
 """Keeps readers out of the image."""
+Shared = Callable[[], AbstractContextManager[None]]
+"""Lets flushes be ingested meanwhile."""
 
 
-def reclaim(image: Image, exclusive: Exclusive, *, is_thorough: bool = False) -> Steps:
-    """Make one pass over an image. Flushes may run between the steps. A thorough pass also prunes files with little
-    garbage. Raises StorageError."""
+def reclaim(image: Image, exclusive: Exclusive, shared: Shared = nullcontext, *, is_thorough: bool = False) -> Steps:
+    """Make one pass over an image. Flushes may run between the steps, and within `shared`. A thorough pass also prunes
+    files with little garbage. Raises StorageError."""
     if image.has_failed_compaction():
         with exclusive():
             image.restart()
@@ -52,10 +54,10 @@ def reclaim(image: Image, exclusive: Exclusive, *, is_thorough: bool = False) ->
             yield from _prune(image, exclusive, is_thorough=is_thorough)
         finally:
             image.compactions.is_suspended = False
-    yield from _compact(image)
+    yield from _compact(image, shared)
 
 
-def _compact(image: Image) -> Steps:
+def _compact(image: Image, shared: Shared) -> Steps:
     image.update_compactions()
     bottom = [each for each in image.compactions.tables if each.level == BOTTOM_LEVEL]
     ends = [batch[-1].last for batch in batches(bottom, COMPACTION_FILES * image.disk.file_bytes)]
@@ -64,7 +66,7 @@ def _compact(image: Image) -> Steps:
             return
         database, pin = image.hold()
         image.compactions.running_bytes, image.disk.has_changed = image.compactions.needed_bytes, True
-        with pin:
+        with pin, shared():
             database.compact_range(first, last)
         yield
         image.update_compactions()

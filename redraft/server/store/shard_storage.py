@@ -9,7 +9,7 @@ import shutil
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -58,6 +58,7 @@ from redraft.storage.open_images import OpenImages
 from redraft.storage.reclaim import Steps, reclaim
 from redraft.storage.rocks import is_corruption, translated
 from redraft.storage.space.disk import Disk
+from redraft.storage.space.garbage import MIN_GARBAGE_BYTES, estimate_stored_bytes
 
 EXPORT_PREFIX, SENDING_PREFIX = "copy-", "sending-"
 """Name prefixes of the checkpoints beside an image: for backups and exports, and for snapshots."""
@@ -196,16 +197,35 @@ class DiskShardStorage:
             finally:
                 self._changing.release()
 
-    def reclaim(self, *, is_thorough: bool = False) -> Steps:
+    def stored_bytes(self, live_bytes: int) -> int:
+        """Estimate the uncompressed size of all records, including obsolete ones; 0 for a small image. Slow; may run in
+        any thread. Raises StorageError."""
+        if self.image.size_bytes() < MIN_GARBAGE_BYTES:
+            return 0
+        with self._changing, self._replacing, translated(f"inspecting the image {self.image.path}"):
+            database, pin = self.image.hold()
+            with pin:
+                return estimate_stored_bytes(database, live_bytes)
+
+    def reclaim(self, *, is_thorough: bool = False, admits_flushes: bool = False) -> Steps:
         """Free the space of obsolete records. Each step is slow, may run in any thread, and counts as a use of the
-        image (`Flusher.using_image`). Raises StorageError."""
-        epoch = self.image.epoch
-        with closing(reclaim(self.image, self._replacing.exclusive, is_thorough=is_thorough)) as steps:
+        image (`Flusher.using_image`). If it `admits_flushes`, they need not wait for its compactions, and no step may
+        begin while one is finishing, since that may replace the image. Raises StorageError."""
+        epoch, shared = self.image.epoch, self._admitting_flushes if admits_flushes else nullcontext
+        with closing(reclaim(self.image, self._replacing.exclusive, shared, is_thorough=is_thorough)) as steps:
             while True:
                 with self._changing:
                     if self.image.epoch != epoch or next(steps, True):
                         return
                 yield
+
+    @contextmanager
+    def _admitting_flushes(self) -> Iterator[None]:
+        self._changing.release()
+        try:
+            yield
+        finally:
+            self._changing.acquire()
 
     @property
     def is_discarded(self) -> bool:

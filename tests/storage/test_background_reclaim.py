@@ -1,0 +1,183 @@
+"""A node with plenty of disk space frees that of deleted data by itself, and otherwise leaves its files alone."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from random import Random
+from unittest import mock
+
+import pytest
+import trio
+import trio.testing
+
+from redraft.levels import NEWEST
+from redraft.server.store.reclaimer import Reclaimer
+from redraft.storage.space import garbage
+from redraft.storage.space.garbage import QUIET_CHECKS, GarbageEstimate
+
+KEYS = [b"key:%d" % number for number in range(200)]
+VALUE_BYTES = 4000
+MB = 1 << 20
+
+
+@pytest.fixture(autouse=True)
+def _small_images(monkeypatch):
+    monkeypatch.setattr(garbage, "MIN_GARBAGE_BYTES", 50_000)
+    monkeypatch.setattr("redraft.server.store.shard_storage.MIN_GARBAGE_BYTES", 50_000)
+
+
+class Background:
+    """Runs a node's reclaimer in virtual time."""
+
+    def __init__(self, node):
+        self.node, self._now = node, 0.0
+        self._reclaimer = Reclaimer(node.node, node.image.disk, node.store, node.storages)
+        shard_ctx = node.node.shards[0]
+        shard_ctx.flushed.subscribe(lambda: self._reclaimer.on_flushed(shard_ctx))
+
+    def run(self, seconds):
+        async def pause(pause_seconds):
+            await trio.sleep(pause_seconds)
+            if trio.current_time() > self._now:
+                raise TimeoutError
+
+        def wake():
+            self.node.tick()
+            while self.node.node.shards[0].flusher.active():
+                self.node.tick()
+
+        clock = trio.testing.MockClock(autojump_threshold=0)
+        clock.jump(self._now)
+        self._now += seconds
+        with suppress(TimeoutError):
+            trio.run(self._reclaimer.run, pause, wake, clock=clock)
+
+
+def execute(node, commands):
+    node.execute(*commands)
+    replies = []
+    while len(replies) < len(commands):
+        replies += node.tick()
+    assert not any(isinstance(each, str) for each in replies)
+    node.node.raft_tick()
+    node.tick()
+
+
+def files(node):
+    return {path.name: path.stat().st_size for path in node.image.path.glob("*.sst")}
+
+
+def strings(random):
+    return [[b"SET", key, random.randbytes(VALUE_BYTES)] for key in KEYS]
+
+
+def compressible(random):
+    return [[b"SET", key, random.randbytes(VALUE_BYTES // 4) * 40] for key in KEYS]
+
+
+def fields(random):
+    return [[b"HSET", b"hash", key, random.randbytes(VALUE_BYTES)] for key in KEYS]
+
+
+CHANGES = {
+    "DEL": (strings, [[b"DEL", *KEYS[20:]]]),
+    "expiry": (strings, [[b"PEXPIREAT", key, b"1"] for key in KEYS[20:]]),
+    "FLUSHDB": (strings, [[b"FLUSHDB"], [b"SET", b"key", b"value"]]),
+    "shrunken values": (strings, [[b"SET", key, b"small"] for key in KEYS[20:]]),
+    "compressed values": (compressible, [[b"DEL", *KEYS[40:]]]),
+    "paged value": (fields, [[b"HDEL", b"hash", *KEYS[20:]]]),
+}
+
+
+@pytest.mark.parametrize("restart", ["", "before the flush", "after the flush"])
+@pytest.mark.parametrize("name", CHANGES)
+def test_the_space_of_deleted_data_returns_and_the_node_is_then_idle(open_node, name, restart):
+    fill, change = CHANGES[name]
+    background = Background(node := open_node(paged_value_size=50_000))
+    while node.node.config.metadata.level < NEWEST:
+        node.node.raft_tick()
+        node.tick()
+    execute(node, fill(Random(0)))
+    node.flush()
+    if fill is compressible:  # only a compaction that merges files compresses them
+        execute(node, fill(Random(1)))
+        node.flush()
+        list(node.storage.reclaim())
+    assert bool(node.shard.keyspace.databases[0].footprint.paged) == (fill is fields)
+    full = files(node)
+    background.run(60)
+    assert files(node) == full
+
+    execute(node, change)
+    if restart == "after the flush":
+        node.flush()
+    digest = node.call(b"DEBUG", b"DIGEST")
+    if restart:
+        node.close()
+        background = Background(node := open_node(node.path, paged_value_size=50_000))
+    background.run(30)
+    assert sum(files(node).values()) < sum(full.values()) / 3
+    assert node.call(b"DEBUG", b"DIGEST") == digest
+
+    with mock.patch.object(node.storage, "reclaim") as reclaim, mock.patch.object(node.storage, "writer") as writer:
+        background.run(600)
+    assert not reclaim.called
+    assert not writer.called
+
+
+def test_a_flush_does_not_wait_for_a_background_compaction(open_node):
+    background = Background(node := open_node())
+    execute(node, strings(Random(0)))
+    node.flush()
+    execute(node, [[b"DEL", *KEYS[20:]]])
+    hold, flushed = node.image.hold, []
+
+    def hold_and_flush_within_compaction():
+        database, pin = hold()
+
+        def compact_range(first, last):
+            assert not node.storage._changing.locked()
+            with mock.patch.object(node.image, "hold", hold):
+                node.call(b"SET", b"late", b"value")
+                node.flush()
+            flushed.append(node.shard.flushed)
+            database.compact_range(first, last)
+
+        return mock.Mock(wraps=database, compact_range=compact_range), pin
+
+    with mock.patch.object(node.image, "hold", hold_and_flush_within_compaction):
+        background.run(30)
+    assert flushed == [node.shard.applied.index]
+    assert sum(files(node).values()) < 30 * VALUE_BYTES
+
+
+def test_the_log_frees_the_entries_that_it_has_dropped(open_node, monkeypatch):
+    monkeypatch.setattr("redraft.server.store.reclaimer.MIN_LOG_GARBAGE_BYTES", 0)
+    background = Background(node := open_node(log_retain_entries=0))
+    for command in strings(Random(0)):
+        node.call(*command)
+    node.store.flush_memtables()
+    node.flush()
+    background.run(30)
+    assert sum(path.stat().st_size for path in node.store.path.glob("*.sst")) < 5 * VALUE_BYTES
+
+
+@pytest.mark.parametrize("step_mb", [1, 10, 100])
+def test_deleting_everything_rewrites_a_small_multiple_of_it(step_mb):
+    estimate, image_bytes, rewritten_bytes = GarbageEstimate(), 1000 * MB, 0
+    for live_bytes in [*range(1000 * MB, 0, -step_mb * MB), 0, 0]:
+        if estimate.is_due(live_bytes, image_bytes):
+            image_bytes, rewritten_bytes = live_bytes, rewritten_bytes + live_bytes
+            estimate.on_reclaimed(image_bytes)
+    assert image_bytes == 0
+    assert rewritten_bytes <= 3000 * MB
+
+
+def test_overwritten_records_get_one_pass_after_the_flushes_end_even_if_it_frees_nothing():
+    estimate = GarbageEstimate()
+    for _ in range(20):
+        estimate.on_stored(100 * MB)
+        assert not estimate.is_due(100 * MB, 300 * MB)
+    assert [estimate.is_due(100 * MB, 300 * MB) for _ in range(QUIET_CHECKS)][-2:] == [False, True]
+    estimate.on_reclaimed(300 * MB)
+    assert not estimate.is_due(100 * MB, 300 * MB)
