@@ -292,7 +292,7 @@ class RaftNode:
         delays_campaign = (self.delays_campaign or self.is_halted) and self.config.pre_vote
         campaign_ticks = self._timeout_ticks
         if self.successor != NO_NODE:
-            is_first = self.successor == self.id
+            is_first = self.successor == self.id and not delays_campaign
             campaign_ticks = (
                 self.config.election_ticks + SUCCESSOR_DELAY_TICKS
                 if is_first

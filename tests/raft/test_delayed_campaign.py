@@ -50,3 +50,19 @@ def test_a_known_successor_campaigns_first_and_random_timeouts_are_the_fallback(
         cluster.settle()
     if known == (2, 2):
         assert (members[1].leader is not None, ticks <= members[1].election_ticks + 2) == (True, True)
+
+
+def test_a_successor_that_delays_its_campaign_goes_last() -> None:
+    cluster = Cluster(3)
+    members = [member.raft for member in cluster.members.values()]
+    members[0].campaign()
+    cluster.settle()
+    cluster.crash(cluster.members[NodeId(1)])
+    members[1].successor = members[2].successor = NodeId(2)
+    members[1].delays_campaign = True
+    members[2]._timeout_ticks = 2 * members[2].election_ticks - 1  # the longest random timeout
+    for _ in range(3 * members[2].election_ticks):
+        for raft in members[1:]:
+            raft.tick(-1)
+        cluster.settle()
+    assert members[2].leader is not None

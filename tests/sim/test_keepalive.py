@@ -26,6 +26,12 @@ def is_quiesced(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch)
     return bool(request.param == "resting")
 
 
+@pytest.fixture
+def _no_slow_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a slow leader from transferring its leadership, so that only an election could end it."""
+    monkeypatch.setattr("redraft.node.peers.slow_nodes.Comparison.suspect", lambda _: None)
+
+
 class Group:
     """Three machines with an elected leader."""
 
@@ -112,8 +118,9 @@ def test_a_command_that_stalls_all_nodes_causes_no_leader_change() -> None:
     assert group.replies.count(b"OK") == 3
 
 
+@pytest.mark.usefixtures("_no_slow_nodes")
 @pytest.mark.parametrize("inline", [True, False])
-def test_two_second_fsyncs_cause_no_leader_change(inline: bool) -> None:
+def test_two_second_fsyncs_cause_no_election(inline: bool) -> None:
     group = Group()
     for machine in group.cluster.machines.values():
         machine.syncs_inline, machine.speeds = inline, SLOW
@@ -149,6 +156,7 @@ def test_a_leader_stalled_beyond_the_timeout_loses_leadership() -> None:
     assert group.cluster.leader() in group.followers
 
 
+@pytest.mark.usefixtures("_no_slow_nodes")
 def test_a_leader_with_a_hung_disk_loses_leadership_after_the_timeout() -> None:
     group = Group(node_stall_timeout=5000)
     for machine in group.cluster.machines.values():

@@ -81,8 +81,7 @@ class LeaderBalancer:
         for shard_ctx in [*self._unsettled]:
             group, raft = shard_ctx.shard.group, shard_ctx.shard.raft
             if raft.leader is None and raft.leader_id != NO_NODE:
-                successor = self.preferred_leaders(raft.leader_id).get(group, NO_NODE)
-                raft.successor = NO_NODE if successor in self._slow_nodes.causes else successor
+                raft.successor = self.preferred_leaders(raft.leader_id).get(group, NO_NODE)
             if not shard_ctx.is_effective_leader() or shard_ctx.leadership.is_pinned():
                 self._since_ns.pop(group, None)
             elif now_ns - self._since_ns.setdefault(group, now_ns) >= MIN_TENURE_NS and group not in moving:
