@@ -298,9 +298,7 @@ class Context:
         Redis 8 all of them. A key with placeholders is left to its own queue (`commands.reservations`)."""
         if key == self.serving or not self.follows_redis_8():
             return key == self.serving
-        waiters = self.keyspace.waiters
-        queue = waiters.by_key.get((self.database, key)) if waiters.placeholders else None
-        return not queue or not any(waiter.node for waiter in queue.values())
+        return (self.database, key) not in self.keyspace.waiters.placeholder_counts
 
     def delete(self, key: bytes) -> bool:
         """Delete a key and return whether it existed. An expired key is deleted but counts as missing."""

@@ -215,7 +215,7 @@ def unblock(context: Context, argv: list[bytes]) -> int:
     replies: dict[int, Reply] = {}
     if argv[2] == b"ALL":
         locked = context.keyspace.ledger.locked_keys().names()
-        kept = {each.token for key in locked & waiters.by_key.keys() for each in waiters.at(key) if not each.local}
+        kept = {each.token for key in locked & waiters.by_key.keys() for each in waiters.queued(key) if not each.local}
         before = [(ALL_WAITS, (parse.positive(argv[3]) if len(argv) > 3 else 0, sorted(kept)))]
         replies = {each.token: each for each in waiters.replicated() if each.token not in kept}
         ended = list(replies)

@@ -3,7 +3,8 @@
 A placeholder's element stays in the key until its node has popped it. Meanwhile:
 
 * The waiters behind it are not served, so elements go to waiters in queue order. Consecutive placeholders of one node
-  are woken together, as far as there are elements, because that node executes them in order.
+  are woken together, as far as there are elements, because that node executes them in order. The executor reports
+  the first, and the leader finds the others (`woken_with`).
 * The elements that the queue will take are *reserved*: a new blocking command ignores the key unless there is a
   surplus. If it always had to queue, busy consumers would never let the queue drain, and each pop would cost a round.
 
@@ -13,6 +14,7 @@ Each consumer group of a stream has its own order. XREAD neither delays others n
 from __future__ import annotations
 
 import enum
+from collections.abc import Iterator
 from itertools import chain, islice
 
 from redraft.commands.blocking_calls import BlockingCall, parse_blocking
@@ -26,6 +28,9 @@ from redraft.values.sorted_set import SortedSet
 from redraft.values.stream import Stream
 from redraft.values.stream_node import MAX_ID
 from redraft.values.value import AnyValue
+
+MAX_WOKEN = 64
+"""No more placeholders of a queue are woken at a time. Each one that ends makes room for the next."""
 
 
 class Action(enum.Enum):
@@ -42,8 +47,7 @@ class QueueScan:
     def __init__(self, context: Context, key: bytes, *, has_changed: bool) -> None:
         self._context = context
         self._key = key
-        self._retries_readers = has_changed and context.follows_redis_8()
-        """Whether an XREAD runs again even if this key has nothing for it, since it may now fail on another key."""
+        self._has_changed = has_changed
         self._woken: dict[bytes | None, tuple[int, int]] = {}
         """The node and total demand of the woken placeholders, by consumer group (None for pops)."""
         self._stopped: set[bytes | None] = set()
@@ -51,6 +55,13 @@ class QueueScan:
 
     def action_for(self, waiter: Waiter) -> Action:
         """Decide about the next waiter."""
+        waiters = self._context.keyspace.waiters
+        waiters.is_lane_exhausted |= not (self._has_changed or waiter.consumes)
+        action = self._decide(waiter)
+        waiters.is_lane_exhausted |= action is Action.SKIP
+        return action
+
+    def _decide(self, waiter: Waiter) -> Action:
         if not waiter.node and not self._woken:
             return Action.RETRY
         if None in self._stopped and not waiter.needs_key:
@@ -63,8 +74,11 @@ class QueueScan:
         if isinstance(value, Stream):
             if call.group is None:
                 after = _id_for(call, self._key)
-                has_entries = value.top_id > (0 if after == b"+" else strict_id(after))
-                return proceed if has_entries or self._retries_readers else Action.SKIP
+                if value.top_id > (0 if after == b"+" else strict_id(after)):
+                    return proceed
+                self._context.keyspace.waiters.is_lane_exhausted = True
+                # In Redis 8 it runs again all the same, and may now fail on another key.
+                return proceed if self._has_changed and self._context.follows_redis_8() else Action.SKIP
             if call.group not in value.groups:
                 return proceed
         node, reserved = self._woken.get(call.group, (waiter.node, 0))
@@ -79,6 +93,31 @@ class QueueScan:
         return proceed
 
 
+def woken_with(context: Context, first: Waiter) -> Iterator[Waiter]:
+    """The consuming placeholders that are due together with one that was first in line."""
+    call = parse_blocking(first.argv)
+    context.select(first.database)
+    for key in call.keys if call.consumes else ():
+        scan = QueueScan(context, key, has_changed=False)
+        for waiter in islice(_rivals(context, key, call), MAX_WOKEN):
+            if (action := scan.action_for(waiter)) is Action.SKIP:
+                break
+            if action is Action.WAKE:
+                yield waiter
+
+
+def _rivals(context: Context, key: bytes, call: BlockingCall) -> Iterator[Waiter]:
+    """The waiters that compete with a consuming call, from the first placeholder on. For entries to claim, those are
+    only the ones that can get something."""
+    waiters, db_key = context.keyspace.waiters, (context.database, key)
+    wanted = call.type_name, call.group, None
+    lanes = [lane for lane in waiters.by_key[db_key] if (lane.type_name, lane.group, lane.after) == wanted]
+    value = None if call.claim_ms is None else value_of_type(context, key, call.type_name)
+    if isinstance(value, Stream) and call.group in value.groups:
+        lanes = [lane for lane in lanes if _can_supply(context, value, call._replace(claim_ms=lane.claim_ms), 0)]
+    return waiters.from_first_placeholder(db_key, lanes)
+
+
 def must_queue(context: Context, key: bytes, argv: list[bytes]) -> bool:
     """Whether the executing command is able to block, and must treat a key as empty because it is reserved."""
     token = context.waiter_token
@@ -89,22 +128,18 @@ def must_queue(context: Context, key: bytes, argv: list[bytes]) -> bool:
 
 def is_reserved(context: Context, key: bytes, call: BlockingCall, token: int, began_ms: int) -> bool:
     """Whether a consuming call must leave a key to the waiters ahead of it. `began_ms` is 0 for a new call."""
-    queue = context.keyspace.waiters.by_key.get((context.database, key))
-    if not queue or (value := value_of_type(context, key, call.type_name)) is None:
+    has_placeholders = (context.database, key) in context.keyspace.waiters.placeholder_counts
+    if not has_placeholders or (value := value_of_type(context, key, call.type_name)) is None:
         return False
     if isinstance(value, Stream) and (call.group not in value.groups or _id_for(call, key) != b">"):
         return False
     reserved = 0
-    for waiter in queue.values():
+    for waiter in _rivals(context, key, call):
         if waiter.token == token or 0 < began_ms < waiter.began_ms:
             break
-        if (waiter.node or reserved) and waiter.type_name == call.type_name:
-            ahead = parse_blocking(waiter.argv)
-            if call.claim_ms is not None and (ahead.group != call.group or not _can_supply(context, value, ahead, 0)):
-                continue  # it does not compete for the entries that this call can claim
-            reserved += ahead.demand if ahead.group == call.group else 0
-            if reserved and not _can_supply(context, value, call, reserved):
-                return True
+        reserved += parse_blocking(waiter.argv).demand
+        if not _can_supply(context, value, call, reserved):
+            return True
     return False
 
 

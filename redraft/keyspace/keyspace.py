@@ -117,8 +117,8 @@ class UndoLog(Protocol):
     def keeps_value(self, generation: int, key: bytes, value: object) -> bool:
         """Whether a key's current value, or an earlier state of it, will be under that key after the rollback."""
 
-    def copy_waiters(self) -> None:
-        """Set the original waiters aside before they can change."""
+    def save_waiters(self) -> None:
+        """Record the changes of the waiters from now on."""
 
 
 class Keyspace:
@@ -217,7 +217,7 @@ class Keyspace:
     def add_waiter(self, waiter: Waiter) -> None:
         """Queue a blocked command."""
         if self.undo_log is not None:
-            self.undo_log.copy_waiters()
+            self.undo_log.save_waiters()
         self.waiters.add(waiter)
         if len(self.waiters) == 1:
             self._install_hooks()
@@ -230,7 +230,7 @@ class Keyspace:
         return waiter
 
     def adopt_waiters(self, waiters: Waiters) -> None:
-        """Replace all waiters, after a reload from disk or at the start or end of a speculation."""
+        """Replace all waiters after a reload from disk, or just the hooks at the start or end of a speculation."""
         self.waiters = waiters
         if waiters.by_token or self.observers or self._on_change is not None:
             self._install_hooks()

@@ -5,8 +5,8 @@ the keyspace is too expensive, so speculation runs in place and saves each key's
 change, through the same hook as a flush (`Database.flushing`). A mutable value is copied, or has its changes tracked if
 it is large (`values.change_tracking`).
 
-Speculation is invisible to watchers, the flush and lazy freeing. It works on a copy of the waiters, since it may serve
-them. A database first used during speculation is tracked from its creation and dropped on rollback.
+Speculation is invisible to watchers, the flush and lazy freeing. It may serve waiters, which keep their own
+journal. A database first used during speculation is tracked from its creation and dropped on rollback.
 
 Invariant: `undo` restores all keys, values, deadlines, databases, waiters, counters and dirty sets. The memory usage of
 changed collections is measured again.
@@ -120,7 +120,7 @@ class KeyspaceUndoLog:
     unexecuted: Iterator[DbKey] = iter(())
     """The keys of writes that speculation skipped, evaluated lazily."""
     _unexecuted: frozenset[DbKey] = frozenset()
-    _was_reshaped = False
+    _was_reshaped = _saves_waiters = False
     _layout: tuple[int, int, list[Database]] | None = None
 
     def __init__(self, keyspace: Keyspace) -> None:
@@ -131,19 +131,21 @@ class KeyspaceUndoLog:
         copy. Keys cannot identify them, because a value may move to another key."""
         self._keyspace, self.indexes = keyspace, keyspace.indexes
         self._databases, self._generations = keyspace.databases, keyspace.generations.copy()
-        self._fields, self._library, self._waiters = _KEYSPACE_FIELDS(keyspace), keyspace.library, keyspace.waiters
+        self._fields, self._library = _KEYSPACE_FIELDS(keyspace), keyspace.library
         keyspace.library, keyspace.lazy_free, keyspace.undo_log = keyspace.library.overlay(), self.lazy_free, self
-        if self._waiters.by_token or keyspace.observers or keyspace._on_change is not None:
-            self.copy_waiters()
+        if keyspace.waiters.by_token or keyspace.observers or keyspace._on_change is not None:
+            self.save_waiters()
         self._parts: dict[int, DatabaseUndoLog] = {}
         """Undo logs by database generation, which SWAPDB does not change."""
         for database in keyspace.parts() if keyspace.idempotency_records.size else keyspace.databases.values():
             self._parts[database.generation] = DatabaseUndoLog(database, self)
 
-    def copy_waiters(self) -> None:
-        """Set the original waiters aside before they can change."""
-        if self._keyspace.waiters is self._waiters:
-            self._keyspace.adopt_waiters(self._waiters.copy())
+    def save_waiters(self) -> None:
+        """Record the changes of the waiters from now on."""
+        if not self._saves_waiters:
+            self._saves_waiters = True
+            self._keyspace.waiters.save()
+            self._keyspace.adopt_waiters(self._keyspace.waiters)
 
     def track(self, database: Database) -> None:
         """Record a database's changes from now on."""
@@ -207,8 +209,10 @@ class KeyspaceUndoLog:
         self.originals.clear()
         keyspace.thresholds, keyspace.ownership, keyspace.lazy_free = self._fields
         keyspace.library, keyspace.undo_log = self._library, None
-        if keyspace.waiters is not self._waiters or keyspace.observers:
-            keyspace.adopt_waiters(self._waiters)
+        if self._saves_waiters or keyspace.observers:
+            if self._saves_waiters:
+                keyspace.waiters.restore()
+            keyspace.adopt_waiters(keyspace.waiters)
         if self.indexes.contents:
             keyspace.prune_indexes()
         if keyspace.cold_store.pages.unreadable:

@@ -15,15 +15,27 @@ after the command. Without waiters this costs nothing.
 
 After a failover, the command is retried on the new leader with its original start time and keeps its queue position.
 
-Invariants (`check`): `by_token` is ordered by `began_ms`, then by arrival; `by_key` indexes exactly the keys of those
-waiters, in the same order.
+A key's queue is divided into *lanes* of waiters that want the same from it. Once one of them gets nothing, the rest of
+its lane need not be visited, so a write costs the same however many others wait.
+
+Invariants (`check`): `by_key` indexes exactly the keys of all waiters; a lane is in order of `began_ms` and arrival.
 
 `shard.executor` serves waiters, and `node.replica.access.blocking` manages their clients.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Iterator
+from heapq import heappop, heapreplace, merge
+from operator import itemgetter
+from typing import NamedTuple
+
 import msgspec
+
+MAX_SHORT_LANE = 8
+"""Redis 8 retries every reader of a stream, since one may find something in its other keys. That is done for lanes up
+to this length. It affects how entries are applied."""
 
 ListEnd = tuple["DbKey", bool]
 """A list, and whether its left end is meant."""
@@ -52,39 +64,92 @@ class Waiter(msgspec.Struct, array_like=True):
     node: int = 0
     """For a placeholder, the client's node; otherwise 0."""
 
+    @property
+    def consumes(self) -> bool:
+        """Whether others cannot get the same elements. Only XREAD does not consume."""
+        return self.needs_key or self.type_name != b"stream"
+
+
+class Lane(NamedTuple):
+    """What a waiter wants from one key."""
+
+    type_name: bytes
+    are_placeholders: bool
+    group: bytes | None = None
+    claim_ms: int | None = None
+    after: bytes | None = None
+    """The stream id of an XREAD, which is the only waiter that consumes nothing."""
+
+
+_Place = tuple[int, int, Waiter]
+"""A waiter behind its `began_ms` and the number of its arrival."""
+
+
+def _lanes_of(waiter: Waiter) -> dict[bytes, Lane]:
+    """A waiter's lane at each of its keys."""
+    argv, keys, type_name, is_placeholder = waiter.argv, waiter.keys, waiter.type_name, bool(waiter.node)
+    if type_name != b"stream":
+        return dict.fromkeys(keys, Lane(type_name, is_placeholder))
+    if not waiter.needs_key:
+        ids: dict[bytes, bytes] = {}
+        for key, after in zip(keys, argv[-len(keys) :], strict=True):
+            ids[key] = ids[key] + b" " + after if key in ids else after
+        return {key: Lane(type_name, is_placeholder, after=after) for key, after in ids.items()}
+    options, at = {}, 1
+    while (word := argv[at].lower()) != b"streams":
+        options[word] = argv[at + 1]
+        at += {b"noack": 1, b"group": 3}.get(word, 2)
+    claim_ms = int(options[b"claim"]) if b"claim" in options else None
+    return dict.fromkeys(keys, Lane(type_name, is_placeholder, options[b"group"], claim_ms))
+
 
 class Waiters(msgspec.Struct, eq=False):
     """The waiters of one shard."""
 
     by_token: dict[int, Waiter] = {}
-    by_key: dict[DbKey, dict[int, Waiter]] = {}
+    """In no particular order."""
+    by_key: dict[DbKey, dict[Lane, list[_Place]]] = {}
     placeholders: dict[int, Waiter] = {}
-    """The placeholders by token, in no particular order."""
+    placeholder_counts: dict[DbKey, int] = {}
+    """The keys that have placeholders."""
     version: object = msgspec.field(default_factory=object)
     """Replaced whenever a waiter is added or removed."""
-    _touched: dict[DbKey, bool] = {}
-    _claim_keys: set[DbKey] = set()
+    added: dict[int, Waiter] = {}
+    removed: dict[int, None] = {}
+    """The net changes since an index (`node.replica.locks.waiter_keys`) last cleared these two."""
+    is_lane_exhausted: bool = False
+    """Set while a waiter from `at` is handled, if the key has nothing for the rest of its lane in case it stays."""
     claim_changes: dict[DbKey, None] = {}
     """The keys given to `watch_claims` whose value or waiters have changed. This is not replicated state."""
+    _claim_keys: set[DbKey] = set()
+    _touched: dict[DbKey, bool] = {}
+    _places: dict[int, _Place] = {}
+    _arrivals: int = 0
+    _saved: tuple[object, dict[DbKey, bool], dict[DbKey, None]] | None = None
+    _journal: list[_Place] = []
+    """The waiters that were added or removed since `save`."""
 
     def __len__(self) -> int:
         return len(self.by_token)
 
     def add(self, waiter: Waiter) -> None:
         """Queue a waiter behind all that have waited at least as long. Its token must be new."""
-        is_last = not self.by_token or next(reversed(self.by_token.values())).began_ms <= waiter.began_ms
-        self.by_token[waiter.token] = waiter
-        self.version = object()
+        self._arrivals += 1
+        self._insert((waiter.began_ms, self._arrivals, waiter))
+
+    def _insert(self, place: _Place) -> None:
+        waiter, counts = place[2], self.placeholder_counts
+        self.by_token[waiter.token] = self.added[waiter.token] = waiter
+        self._places[waiter.token], self.version = place, object()
+        if self._saved is not None:
+            self._journal.append(place)
         if waiter.node:
             self.placeholders[waiter.token] = waiter
-        if not is_last:
-            self.by_token = _in_order(self.by_token)
-        for key in waiter.keys:
+        for key, lane in _lanes_of(waiter).items():
             db_key = (waiter.database, key)
-            queue = self.by_key.setdefault(db_key, {})
-            queue[waiter.token] = waiter
-            if not is_last:
-                self.by_key[db_key] = _in_order(queue)
+            insort(self.by_key.setdefault(db_key, {}).setdefault(lane, []), place)
+            if waiter.node:
+                counts[db_key] = counts.get(db_key, 0) + 1
 
     def remove(self, token: int) -> Waiter | None:
         """Remove and return the waiter with this token; None if there is none."""
@@ -92,14 +157,23 @@ class Waiters(msgspec.Struct, eq=False):
         if waiter is None:
             return None
         self.placeholders.pop(token, None)
-        self.version = object()
-        for key in dict.fromkeys(waiter.keys):
+        place, counts, self.version = self._places.pop(token), self.placeholder_counts, object()
+        if self.added.pop(token, None) is None:
+            self.removed[token] = None
+        if self._saved is not None:
+            self._journal.append(place)
+        for key, lane in _lanes_of(waiter).items():
             db_key = (waiter.database, key)
-            others = self.by_key[db_key]
-            del others[token]
+            lanes = self.by_key[db_key]
+            if len(places := lanes[lane]) > 1:
+                del places[bisect_left(places, place)]
+            else:
+                del lanes[lane]
+            if waiter.node and (others := counts.pop(db_key) - 1):
+                counts[db_key] = others
             if db_key in self._claim_keys:
                 self.claim_changes[db_key] = None
-            if not others:
+            if not lanes:
                 self._claim_keys.discard(db_key)
                 del self.by_key[db_key]
                 self._touched.pop(db_key, None)
@@ -107,21 +181,58 @@ class Waiters(msgspec.Struct, eq=False):
                 self._touched.setdefault(db_key, False)  # the waiters behind it may be next
         return waiter
 
-    def copy(self) -> Waiters:
-        """An independent copy with the same waiters in the same order."""
-        clone = Waiters()
-        if self.by_token:
-            clone.version = self.version
-            clone.by_token = self.by_token.copy()
-            clone.placeholders = self.placeholders.copy()
-            clone.by_key = {db_key: waiters.copy() for db_key, waiters in self.by_key.items()}
-            clone._claim_keys = self._claim_keys.copy()
-            clone.claim_changes = self.claim_changes.copy()
-        return clone
+    def save(self) -> None:
+        """Record the changes from now on, for `restore`."""
+        self._saved = self.version, self._touched, self.claim_changes
+        self._touched, self.claim_changes = {}, {}
 
-    def at(self, db_key: DbKey) -> list[Waiter]:
-        """The waiters for a key, in FIFO order."""
-        return list(self.by_key.get(db_key, {}).values())
+    def restore(self) -> None:
+        """Undo the changes since `save`."""
+        saved, self._saved = self._saved, None
+        assert saved is not None
+        while self._journal:
+            waiter = (place := self._journal.pop())[2]
+            if self.remove(waiter.token) is None:
+                self._insert(place)
+                if waiter.needs_key and _lanes_of(waiter)[waiter.keys[0]].claim_ms is not None:
+                    self.watch_claims(waiter)
+        self.version, self._touched, self.claim_changes = saved
+
+    def at(self, db_key: DbKey) -> Iterator[Waiter]:
+        """Yield the waiters that a key may serve, in FIFO order. The caller handles each before it asks for the next.
+        A pop that stays ends its lane. So does a consuming placeholder: the shard's leader wakes those behind it."""
+        heads = sorted([(places[0], lane, places) for lane, places in self.by_key.get(db_key, {}).items()])
+        while heads:
+            place, lane, places = heads[0]
+            self.is_lane_exhausted = place[2].local
+            yield place[2]
+            if lane.after is None and (lane.group is None or lane.are_placeholders):
+                ends = True
+            else:
+                ends = self.is_lane_exhausted and len(places) > MAX_SHORT_LANE
+            if (ends and place[2].token in self.by_token) or places[-1] <= place:
+                heappop(heads)
+            else:
+                heapreplace(heads, (places[bisect_right(places, place)], lane, places))
+
+    def queued(self, db_key: DbKey) -> list[Waiter]:
+        """All waiters for a key, in FIFO order."""
+        return [place[2] for place in merge(*self.by_key.get(db_key, {}).values())]
+
+    def from_first_placeholder(self, db_key: DbKey, lanes: list[Lane]) -> Iterator[Waiter]:
+        """The waiters in some lanes of a key, in FIFO order, without those ahead of all their placeholders."""
+        queue = self.by_key[db_key]
+        if (first := min([queue[lane][0] for lane in lanes if lane.are_placeholders], default=None)) is None:
+            return iter(())
+        tails = [
+            map(places.__getitem__, range(bisect_left(places, first), len(places)))
+            for places in map(queue.__getitem__, lanes)
+        ]
+        return map(itemgetter(2), tails[0] if len(tails) == 1 else merge(*tails))
+
+    def in_order(self) -> list[Waiter]:
+        """All waiters, in FIFO order."""
+        return [place[2] for place in sorted(self._places.values())]
 
     def touch(self, database: int, key: bytes) -> None:
         """Record that a key is about to change."""
@@ -137,7 +248,7 @@ class Waiters(msgspec.Struct, eq=False):
 
     def untouch(self, db_key: DbKey, state: bool | None) -> None:
         """Restore an earlier `touch_state`. A queue with a placeholder is scanned all the same."""
-        if state is None and self.placeholders.keys().isdisjoint(self.by_key.get(db_key, {}).keys()):
+        if state is None and db_key not in self.placeholder_counts:
             self._touched.pop(db_key, None)
         elif db_key in self._touched:
             self._touched[db_key] = bool(state)
@@ -156,7 +267,7 @@ class Waiters(msgspec.Struct, eq=False):
     def touch_database(self, database: int) -> None:
         """Touch all awaited keys of a database. To be deterministic, the order depends only on the current waiters, and
         local waiters come last because other replicas do not have them."""
-        for waiter in sorted(self.by_token.values(), key=lambda waiter: waiter.local):
+        for waiter in sorted(self.in_order(), key=lambda waiter: waiter.local):
             if waiter.database == database:
                 for key in waiter.keys:
                     self.touch(database, key)
@@ -169,20 +280,13 @@ class Waiters(msgspec.Struct, eq=False):
 
     def replicated(self) -> list[Waiter]:
         """The waiters that are part of the replicated state."""
-        return [waiter for waiter in self.by_token.values() if not waiter.local]
+        return [waiter for waiter in self.in_order() if not waiter.local]
 
     def check(self) -> None:
         """Assert the invariants."""
-        db_keys: dict[DbKey, dict[int, Waiter]] = {}
-        for waiter in self.by_token.values():
-            for key in waiter.keys:
-                db_keys.setdefault((waiter.database, key), {})[waiter.token] = waiter
-        began = [waiter.began_ms for waiter in self.by_token.values()]
-        assert began == sorted(began)
-        assert self.placeholders == {token: waiter for token, waiter in self.by_token.items() if waiter.node}
-        assert db_keys == self.by_key
-        assert [list(each) for each in db_keys.values()] == [list(self.by_key[db_key]) for db_key in db_keys]
-
-
-def _in_order(waiters: dict[int, Waiter]) -> dict[int, Waiter]:
-    return dict(sorted(waiters.items(), key=lambda item: item[1].began_ms))
+        rebuilt = Waiters()
+        for place in sorted(self._places.values()):
+            rebuilt._insert(place)
+        assert (self.by_token, self.by_key) == (rebuilt.by_token, rebuilt.by_key)
+        assert (self.placeholders, self.placeholder_counts) == (rebuilt.placeholders, rebuilt.placeholder_counts)
+        assert self.added.keys() <= self.by_token.keys()

@@ -29,6 +29,7 @@ from redraft.node.pubsub.notifications import Notifications
 from redraft.node.pubsub.pubsub import Channels
 from redraft.node.pubsub.pubsub_scope import PubSubScope
 from redraft.node.pubsub.shard_feed import ShardFeed
+from redraft.node.sessions.change_waits import ChangeWaits
 from redraft.node.sessions.cluster_clients import ClusterClients
 from redraft.node.sessions.cursors import Cursors
 from redraft.node.sessions.gather import Gatherer
@@ -94,6 +95,7 @@ class ClientComponents:
         self._on_pause_changed = on_pause_changed
         self.slices = TimeSlices(settings, clock, registry, node.log_throttle)
         self.incremental = IncrementalRunner(clock, registry)
+        self.change_waits = ChangeWaits(registry, clock)
         self.limits = MemoryLimits(settings, registry)
         self.pause = Pause(registry, clock, self._report_pause)
         self.unpaused: Event[[]] = Event()

@@ -215,6 +215,7 @@ class Node(TickLoop):
         inbound.frame_received.subscribe(self.peer_input.receive_frame)
         inbound.bytes_received.subscribe(self.timing.quiescence.on_bytes)
         inbound.accepted.subscribe(self.stats.counters.record_peer_connection)
+        self.registry.census.peer_links = inbound.linked_sessions
         self.clients.slices.chunk_ready.subscribe(self.input.parse)
         self.link_opened.subscribe(self.sentinel.on_link_opened)
         self.shutdown.finished.subscribe(self.tracking.barrier.stop)

@@ -56,7 +56,7 @@ class ShardServices(ShardState):
         self.clocks = new_clock(node, self)
         self.locks = LockTable(shard, node.table)
         self.leadership = Leadership(node, self, self.locks, self.clocks)
-        self.watches = Watches(node, shard)
+        self.watches = Watches(node, shard, self.locks.waiter_keys)
         self.proxies = ProxySessions(node, self)
         self.active_expiry = ActiveExpiry(node, self, self.locks, node.memory.prefetcher)
         self.prepared_keys = PreparedKeys(shard, self.watches, self.locks)

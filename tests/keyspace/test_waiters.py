@@ -33,7 +33,7 @@ def test_waiters_are_kept_in_arrival_order(steps: list[list[bytes] | int]) -> No
         waiters.check()
         assert len(waiters) == len(model)
         for key in (b"a", b"b", b"c"):
-            assert waiters.at((0, key)) == [each for each in model if key in each.keys]
+            assert waiters.queued((0, key)) == [each for each in model if key in each.keys]
 
 
 def test_only_keys_with_waiters_are_signaled() -> None:
@@ -112,5 +112,37 @@ def test_an_older_waiter_goes_first_whenever_it_is_added() -> None:
     for token, began_ms in ((1, 10), (2, 20), (3, 20), (4, 15), (5, 5), (6, 20)):
         waiters.add(Waiter(token, 0, [b"k"], [b"BLPOP", b"k", b"0"], b"list", 0, began_ms=began_ms))
         waiters.check()
-    assert [waiter.token for waiter in waiters.at((0, b"k"))] == [5, 1, 4, 2, 3, 6]
-    assert list(waiters.by_token) == [5, 1, 4, 2, 3, 6]
+    assert [waiter.token for waiter in waiters.queued((0, b"k"))] == [5, 1, 4, 2, 3, 6]
+    assert [waiter.token for waiter in waiters.in_order()] == [5, 1, 4, 2, 3, 6]
+
+
+@given(before=st.lists(keys, max_size=8), steps=st.lists(st.one_of(keys, st.integers(0, 12)), max_size=12))
+@settings(max_examples=tries(50), deadline=None, print_blob=True)
+def test_restoring_puts_every_waiter_back_in_its_place(before, steps) -> None:
+    waiters = Waiters()
+    for token, names in enumerate(before):
+        waiters.add(waiter(token, *names))
+    waiters.touch(0, b"a")
+    queues = {db_key: waiters.queued(db_key) for db_key in waiters.by_key}
+    waiters.save()
+    for token, step in enumerate(steps, len(before)):
+        if isinstance(step, list):
+            waiters.add(waiter(token, *step))
+        else:
+            waiters.remove(step)
+        waiters.touch(0, b"b")
+    waiters.restore()
+    waiters.check()
+    assert {db_key: waiters.queued(db_key) for db_key in waiters.by_key} == queues
+    assert [*waiters.take_touched()] == [*queues.keys() & {(0, b"a")}]
+
+
+def test_a_waiter_that_stays_ends_only_its_own_lane() -> None:
+    waiters, visited = Waiters(), []
+    for token, type_name in enumerate([b"zset", b"list", b"zset", b"list", b"list", b"list"]):
+        waiters.add(Waiter(token, 0, [b"k"], [], type_name, 0))
+    for each in waiters.at((0, b"k")):
+        visited.append(each.token)
+        if each.token in (1, 3):
+            waiters.remove(each.token)
+    assert visited == [0, 1, 3, 4]

@@ -100,9 +100,9 @@ LOCK_MUTATIONS = (
              (LOCK_SET, "self._keeps_order = True", "pass")),
     # Blocked commands.
     directed("linked-keys-not-locked", "a push serves a BLMOVE whose destination is locked", "linked-keys",
-             ("node/replica/locks/waiter_keys.py", "return self._reach(keys)", "return keys")),
+             ("node/replica/locks/waiter_keys.py", "return self._links.reach(keys)", "return keys")),
     directed("no-reservation", "a key is not reserved for the waiter that it has woken", "waiter-priority",
-             ("node/replica/locks/waiter_keys.py", "(is_leader and not self.woken)", "is_leader")),
+             ("node/replica/locks/waiter_keys.py", "(is_leader and not self._woken)", "is_leader")),
     directed("pop-shares-batch-with-push", "a command sees an unapplied push for a waiter", "waiter-priority",
              (GATE, "observed.uses(fed) or ", "")),
     directed("transaction-overtakes-waiter", "an operation sees its batch's push for a waiter", "waiter-priority",

@@ -210,7 +210,7 @@ MUTATIONS = (
     ), only="change_members flush"),
     Mutation("waiters-by-history", "the order of a database's blocked clients depends on earlier ones", (
         ("keyspace/waiters.py",
-         "        for waiter in sorted(self.by_token.values(), key=lambda waiter: waiter.local):\n"
+         "        for waiter in sorted(self.in_order(), key=lambda waiter: waiter.local):\n"
          "            if waiter.database == database:\n"
          "                for key in waiter.keys:\n"
          "                    self.touch(database, key)\n",

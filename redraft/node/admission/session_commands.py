@@ -71,6 +71,8 @@ class SessionCommands:
                 raise
             log.exception("internal error in command %s (%d arguments)", command.name, len(argv) - 1)
             reply = CommandError(INTERNAL_ERROR)
+        if session.link is not None:
+            node.registry.census.note(session)
         if not is_counted:
             return reply
         if isinstance(reply, CommandError):

@@ -20,7 +20,7 @@ from redraft.ids import METADATA_GROUP, GroupId, Index
 from redraft.levels import TRANSACTIONS
 from redraft.node.node import Node, SessionContext
 from redraft.node.sessions.blocked import Blocked, WaitKind
-from redraft.node.sessions.session import NO_REPLY, Session
+from redraft.node.sessions.session import NO_REPLY
 from redraft.node.sessions.sync_request import CutPosition
 from redraft.node.transactions.cut import Cut
 from redraft.raft.errors import CompactedError
@@ -33,8 +33,6 @@ _FLAGS = "noscript no_multi admin"
 MAX_BYTES = 1 << 20
 """Approximate limit on the log bytes read for one reply."""
 DEFAULT_COUNT = 1000
-POLL_NS = 20_000_000
-"""How often the log is polled for a client that waits for a change."""
 MAX_CHUNK_BYTES = 4 << 20
 
 
@@ -96,31 +94,13 @@ def changes(context: SessionContext, argv: list[bytes]) -> Any:
         found = _read(raft, first)
     if found or b"BLOCK" not in options:
         return _format_changes(found, count)
-    now_ns = node.clock.monotonic_ns()
-    deadline_ns = now_ns + options[b"BLOCK"] * 1_000_000 if options[b"BLOCK"] else None
-    blocked = Blocked(WaitKind.LOG, deadline_ns, lambda: node.registry.unblock(session, []))
-    node.registry.block(session, blocked)
-    _schedule_poll(node, session, blocked, argv[2], max(1, first), count)
+
+    def read(start: int) -> tuple[list[Any], int]:
+        found = _read(_group(node, argv[2], 1), start)  # the replica may have left
+        return _format_changes(found, count), found[-1].index + 1 if found else start
+
+    node.clients.change_waits.wait(session, int(argv[2]), max(1, first), read, options[b"BLOCK"])
     return NO_REPLY
-
-
-def _schedule_poll(node: Node, session: Session, blocked: Blocked, shard: bytes, first: int, count: int) -> None:
-    """Poll the log until there is a change or the replica has left."""
-
-    def poll() -> None:
-        if session.blocked is not blocked or session.closed:
-            return
-        try:
-            found = _read(_group(node, shard, 1), first)
-        except CommandError as error:
-            node.registry.unblock(session, error)
-            return
-        if reply := _format_changes(found, count):
-            node.registry.unblock(session, reply)
-        else:
-            _schedule_poll(node, session, blocked, shard, found[-1].index + 1 if found else first, count)
-
-    node.registry.timers.at(node.clock.monotonic_ns() + POLL_NS, poll)
 
 
 @command(

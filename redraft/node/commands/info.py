@@ -12,20 +12,17 @@ import platform
 import sys
 from collections import Counter
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import msgspec
 
 from redraft import __version__
-from redraft.commands.blocking_calls import parse_blocking
 from redraft.commands.table import command
-from redraft.errors import CommandError
 from redraft.node.admission.redirect import host_and_port, server_mode
 from redraft.node.admission.standalone import is_cluster_enabled
 from redraft.node.node import Node, SessionContext
-from redraft.node.sentinel.link import sentinel_sessions
+from redraft.node.sessions.census import Trait
 from redraft.node.sessions.client_info import SESSION_BYTES
 from redraft.node.sessions.gather import node_operation
 from redraft.node.sessions.session import Session
@@ -158,41 +155,20 @@ def _server(node: Node) -> Lines:
 
 
 def _clients(node: Node) -> Lines:
-    clients = _sessions(node)
+    census = node.registry.census.totals()
     return {
-        "connected_clients": len(clients),
-        "cluster_connections": len(node.registry.clients) - len(clients) - len(sentinel_sessions(node.registry)),
+        "connected_clients": census.clients,
+        "cluster_connections": census.traits[Trait.LINK] - len(node.registry.sentinel_clients),
         "maxclients": node.settings.maxclients,
-        "client_recent_max_input_buffer": max((client.input_bytes() for client in clients), default=0),
-        "client_recent_max_output_buffer": max(map(_unsent_bytes, clients), default=0),
-        "blocked_clients": sum(session.is_waiting() for session in node.registry.clients.values()),
+        "client_recent_max_input_buffer": census.max_input_bytes,
+        "client_recent_max_output_buffer": census.max_output_bytes,
+        "blocked_clients": census.traits[Trait.WAITING],
         "tracking_clients": len(node.tracking.clients),
-        "clients_in_timeout_table": sum(map(_has_timeout, clients)),
-        "pubsub_clients": sum(client.subscriptions is not None for client in clients),
-        "watching_clients": sum(client.watch.is_active() or bool(client.watch.sub_sessions) for client in clients),
+        "clients_in_timeout_table": census.traits[Trait.HAS_TIMEOUT],
+        "pubsub_clients": census.traits[Trait.SUBSCRIBED],
+        "watching_clients": census.traits[Trait.WATCHING],
         "monitors": sum(not each.is_internal for each in node.stats.recorder.monitors.values()),
     }
-
-
-def _has_timeout(client: Session) -> bool:
-    """Whether a client is blocked for a limited time. The timer of a wait for data may be at another node."""
-    blocked, call = client.blocked, client.waiting_call
-    if blocked is None:
-        return False
-    if blocked.on_timeout is not None and call is not None and call[0] is client.last_command and call[0].blocking:
-        with suppress(CommandError):  # the leader has yet to reject the call
-            return parse_blocking(call[1]).timeout_ms > 0
-    return blocked.deadline_ns is not None
-
-
-def _sessions(node: Node) -> list[Session]:
-    """Return the client sessions, excluding peer links."""
-    return [session for session in node.registry.clients.values() if session.link is None]
-
-
-def _unsent_bytes(session: Session) -> int:
-    ready = sum(map(len, session.out)) if session.out else 0
-    return ready + (session.transport.unsent_bytes if session.transport is not None else 0)
 
 
 def memory(node: Node) -> Lines:
@@ -209,7 +185,8 @@ def memory(node: Node) -> Lines:
     used = key_bytes + log_bytes + unwritten + sum(each.shard.keyspace.slot_counts_bytes() for each in node.shards)
     peak = max(quota.peak_bytes(used) for quota in node.memory.quotas)
     index_bytes = sum(shard_ctx.shard.keyspace.index_bytes() for shard_ctx in node.shards)
-    client_bytes = sum(SESSION_BYTES + client.input_bytes() + _unsent_bytes(client) for client in _sessions(node))
+    census = node.registry.census.totals()
+    client_bytes = SESSION_BYTES * census.clients + census.buffer_bytes
     cold = value_cache.cold_values(node)
     resident = used - cold.size_bytes
     allocated = min(node.process.startup_rss_bytes + client_bytes + resident, rss)

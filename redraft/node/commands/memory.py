@@ -45,8 +45,7 @@ def doctor(context: SessionContext, argv: list[bytes]) -> Any:
 def _diagnose(node: Node, request: None) -> tuple[int, str]:
     rss = node.process.rss_bytes()
     peak, limit = max(node.process.peak_rss_bytes, rss), node.settings.maxmemory
-    sessions = [session for session in node.registry.clients.values() if session.link is None]
-    held = sum(session.input_bytes() + sum(map(len, session.out)) for session in sessions)
+    census = node.registry.census.totals()
     findings = []
     if rss < MIN_DIAGNOSIS_BYTES:
         findings.append("This node uses too little memory for a diagnosis.")
@@ -59,8 +58,8 @@ def _diagnose(node: Node, request: None) -> tuple[int, str]:
         findings.append("This node is nearly out of memory, so its shards refuse writes that add data.")
     if (hit_rate := value_cache.hit_rate(node)) < LOW_HIT_RATE:
         findings.append(f"Only {hit_rate:.0%} of lookups found their value in memory; see value-cache-size.")
-    if sessions and held / len(sessions) > HIGH_CLIENT_BYTES:
-        findings.append(f"Buffers of {len(sessions)} clients use {human(held)}; see CLIENT LIST.")
+    if census.buffer_bytes > census.clients * HIGH_CLIENT_BYTES:
+        findings.append(f"Buffers of {census.clients} clients use {human(census.buffer_bytes)}; see CLIENT LIST.")
     return node.id, " ".join(findings)
 
 

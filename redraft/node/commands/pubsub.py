@@ -147,4 +147,4 @@ _introspection_command(
 
 @_introspection_command("PUBSUB NUMPAT", 2, since="2.8.0", summary="Count the subscribed patterns")
 def numpat(context: SessionContext, argv: list[bytes]) -> Any:
-    return len(context.node.clients.channels.names(PATTERN, _scope(context)))
+    return context.node.clients.channels.count_names(PATTERN, _scope(context))

@@ -23,7 +23,7 @@ from redraft.node.commands.connection import AUTH_WITHOUT_PASSWORD
 from redraft.node.commands.info import SECTIONS, format_sections
 from redraft.node.commands.sentinel import sentinel_section
 from redraft.node.node import Node, SessionContext
-from redraft.node.sentinel.link import SentinelLink, sentinel_sessions
+from redraft.node.sentinel.link import SentinelLink
 from redraft.node.sessions.client_info import describe
 from redraft.node.sessions.hello import HELLO_NEEDS_AUTH, checked_name, parse_hello
 from redraft.node.sessions.session import NO_REPLY, Session
@@ -43,6 +43,8 @@ def serve_as_sentinel(node: Node, session: Session) -> None:
     """Make a new session a client of the Sentinel port."""
     session.set_authenticated(False)
     session.link = SentinelLink(session, node.registry, node.clock, _PortContext(node, session).execute)
+    node.registry.sentinel_clients[session] = None
+    node.registry.census.note(session)
 
 
 class _PortContext(SessionContext):
@@ -133,7 +135,7 @@ def _info(context: _PortContext, argv: list[bytes]) -> Any:
             "redis_mode": "sentinel",
             "tcp_port": node.settings.sentinel_port,
         },
-        "Clients": {"connected_clients": len(sentinel_sessions(node.registry)), "maxclients": node.settings.maxclients},
+        "Clients": {"connected_clients": len(node.registry.sentinel_clients), "maxclients": node.settings.maxclients},
         "Stats": {"pubsub_channels": channels.count(NAMED), "pubsub_patterns": channels.count(PATTERN)},
         "CPU": SECTIONS["cpu"][1](node),
         "Sentinel": sentinel_section(context),
@@ -147,7 +149,7 @@ def _info(context: _PortContext, argv: list[bytes]) -> Any:
 def _client_list(context: _PortContext, argv: list[bytes]) -> Any:
     if len(argv) > 2:
         raise CommandError("ERR CLIENT LIST takes no filters at the Sentinel port")
-    lines = [describe(each, context.node) for each in sentinel_sessions(context.node.registry)]
+    lines = [describe(each, context.node) for each in context.node.registry.sentinel_clients]
     return Verbatim("txt", "".join(lines).encode("latin-1"))
 
 

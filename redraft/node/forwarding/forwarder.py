@@ -137,6 +137,10 @@ class Forwarder:
         """Unanswered requests, by session id."""
         self.held: dict[int, ForwardedRequest] = {}
         """The unsent requests, waiting for a leader."""
+        self._waiting: set[int] = set()
+        """The session ids of the requests that may block."""
+        self._with_deadline: dict[int, ForwardedRequest] = {}
+        """The requests that have a `reply_deadline_ns`."""
         self._sender = Random(f"{node.run_id} {node.started_us}").getrandbits(62) + 1
         self.answered_index = 0
         """The highest write index in any answer."""
@@ -157,12 +161,11 @@ class Forwarder:
 
     def needs_ticks(self) -> bool:
         """Whether a request has a timeout that `tick` must enforce: it is held, or awaits a former leader's reply."""
-        return bool(self.held) or any(request.reply_deadline_ns for request in self.requests.values())
+        return bool(self.held or self._with_deadline)
 
     def _has_timeouts(self) -> bool:
         """Whether `tick` may have work. A command that is blocked at the leader causes none."""
-        timed = (each.kind not in WAITING_KINDS or each.reply_deadline_ns for each in self.requests.values())
-        return bool(self.held or self._state.is_leaderless or (self.requests and any(timed)))
+        return self.needs_ticks() or self._state.is_leaderless or len(self.requests) > len(self._waiting)
 
     def forward(self, request: ForwardedRequest) -> None:
         """Queue a request and block its session until the reply. It is sent later in the tick, so it cannot complete
@@ -175,6 +178,7 @@ class Forwarder:
         self.requests[session.id] = request
         blocked = Blocked(WaitKind.LEADER, on_cancel=lambda: self._forget(session))
         if request.kind in WAITING_KINDS:
+            self._waiting.add(session.id)
             request.asked_ns = self._node.clock.monotonic_ns()
             blocked.on_timeout = lambda: self._interrupt(request, by_error=False)
             blocked.on_error = lambda: self._interrupt(request, by_error=True)
@@ -222,7 +226,9 @@ class Forwarder:
         """Keep a request until `step` can send or execute it."""
         self._schedule_tick()
         request.to = NO_NODE
-        request.round = request.reply_deadline_ns = 0
+        request.round = 0
+        if request.reply_deadline_ns:
+            self._set_reply_deadline(request, 0)
         self.held[request.session.id] = request
         self._await_leader()
         self._schedule()
@@ -252,13 +258,20 @@ class Forwarder:
         for request in self.held.values():
             request.refused_by = NO_TARGET  # the refusal may have been for a migration that was then aborted
         leads = (self._shard.raft.leader_id, self._shard.raft.term)
-        for request in [each for each in self.requests.values() if 0 < each.reply_deadline_ns <= now_ns]:
+        for request in [each for each in self._with_deadline.values() if each.reply_deadline_ns <= now_ns]:
             if (request.to, request.term) == leads:
-                request.reply_deadline_ns = 0  # the leader was only briefly unknown, as when dropping the replica
+                self._set_reply_deadline(request, 0)  # the leader was briefly unknown, as when dropping the replica
             else:
                 self.fail(request, UNKNOWN_OUTCOME)
         if self.held:
             self._schedule()
+
+    def _set_reply_deadline(self, request: ForwardedRequest, deadline_ns: int) -> None:
+        request.reply_deadline_ns = deadline_ns
+        if deadline_ns:
+            self._with_deadline[request.session.id] = request
+        else:
+            self._with_deadline.pop(request.session.id, None)
 
     def _find_endless(self) -> None:
         """Mark the scripts that were sent to a busy node."""
@@ -437,6 +450,7 @@ class Forwarder:
             if self._state.shard_index not in session.forwarding.shards:
                 session.forwarding.shards += (self._state.shard_index,)
         if request.begins_watch:
+            self._registry.census.note(session)
             session.watch.is_remote = True
             session.watch.is_pinned |= self._node.table.log_level < WATCH_RECORDS
         packed, permissions = request.packed or pack_all(request.commands), b""
@@ -489,8 +503,14 @@ class Forwarder:
         """Stop tracking a request. Returns a blocking command's reply if the log has produced one, else NO_REPLY."""
         if request.is_in_doubt:
             self._end_doubt(request)
-        self.requests.pop(request.session.id, None)
-        self.held.pop(request.session.id, None)
+        number = request.session.id
+        self.requests.pop(number, None)
+        self.held.pop(number, None)
+        if self._waiting or self._with_deadline:
+            if request.kind is BLOCKING_READ:  # it continues without being unblocked
+                self._registry.census.note(request.session)
+            self._waiting.discard(number)
+            self._with_deadline.pop(number, None)
         return self._blocking.untrack_forwarded(request.token) if request.token else NO_REPLY
 
     def _forget(self, session: Session) -> None:
@@ -599,6 +619,8 @@ class Forwarder:
     def check(self) -> None:
         """Assert the invariants."""
         assert self.held.keys() <= self.requests.keys()
+        assert self._waiting == {number for number, each in self.requests.items() if each.kind in WAITING_KINDS}
+        assert self._with_deadline == {number: each for number, each in self.requests.items() if each.reply_deadline_ns}
         assert all(
             not session.closed and self._state.shard_index in session.forwarding.shards for session in self._proxy_nodes
         )
@@ -771,9 +793,9 @@ class Forwarder:
             if each.sent_after is not None:
                 continue
             if each.writes and not each.token:
-                each.reply_deadline_ns = now_ns + FORMER_LEADER_GRACE_MS * 1_000_000
+                self._set_reply_deadline(each, now_ns + FORMER_LEADER_GRACE_MS * 1_000_000)
             elif each.token and not self._shard.is_held:
-                each.reply_deadline_ns = now_ns + FOLLOW_MS * 1_000_000
+                self._set_reply_deadline(each, now_ns + FOLLOW_MS * 1_000_000)
         self._abandon(peer, [each for each in requests if not each.reply_deadline_ns])
 
     def _abandon(self, peer: NodeId, lost: list[ForwardedRequest]) -> None:
@@ -811,7 +833,7 @@ class Forwarder:
         session, now_ns = request.session, self._node.running.now_ns()
         if record.replies is None:
             if index and request.term != self._shard.raft.term and self.is_reachable(request.to):
-                request.reply_deadline_ns = now_ns + FORMER_LEADER_GRACE_MS * 1_000_000
+                self._set_reply_deadline(request, now_ns + FORMER_LEADER_GRACE_MS * 1_000_000)
             else:
                 self.fail(request, UNKNOWN_OUTCOME)
             return

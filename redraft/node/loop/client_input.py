@@ -33,6 +33,7 @@ class ClientInput:
         self._first = first = node.shards[0]
         self._gate = gate
         self._tracer = node.stats.requests
+        self._unsearched = node.stats.requests.unsearched
         self._sampler = node.stats.requests.sampler
         self._monotonic_ns = node.clock.monotonic_ns
         self.route: Callable[[Session, list[list[bytes]], bytes | None, ReadPermit | None], None] = (
@@ -58,6 +59,7 @@ class ClientInput:
             self._inbound.receive(session, session.link, data)
             return
         self._node.client_idle_ticks = 0
+        self._unsearched[session] = None
         if session.blocked is None:
             session.arrival = next(self._registry.sequence)
         else:
@@ -74,8 +76,10 @@ class ClientInput:
             packed, parser.packed = parser.packed, None
             if next(self._sampler.choices):
                 self._tracer.begin(session, commands)
-            if len(commands) > 1:
+            if len(commands) != 1:
                 self._slices.begin()
+                if not commands:
+                    self._registry.census.note(session)
             self.route(session, commands, packed, permit)
             if parser.waiting or parser.error is not None:
                 self._parse_remaining(session, permit)

@@ -42,6 +42,7 @@ class LocalChannels:
         """Subscribe a session to channels. Returns the confirmation for each."""
         subscriptions = session.subscriptions or Subscriptions()
         session.set_subscriptions(subscriptions)
+        self._registry.census.note(session)
         subscribers = self._subscribers[kind]
         confirmations = []
         for name in names:
@@ -70,6 +71,7 @@ class LocalChannels:
         self._report(kind, names)
         if not subscriptions:
             session.set_subscriptions(None)
+            self._registry.census.note(session)
         return confirmations or [Push([kind.unsubscribed, None, subscriptions.reported_count(kind)])]
 
     def forget(self, session: Session) -> None:
@@ -80,6 +82,7 @@ class LocalChannels:
                     self._remove(session, kind, name)
                 self._report(kind, names)
             session.set_subscriptions(None)
+            self._registry.census.note(session)
 
     def _remove(self, session: Session, kind: ChannelKind, name: bytes) -> None:
         subscribers = self._subscribers[kind]

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import partial
+from itertools import filterfalse
 from typing import TYPE_CHECKING
 
 from redraft.commands.command import Command
@@ -95,6 +96,11 @@ class Channels(LocalChannels):
     def names(self, kind: ChannelKind, scope: Scope = ()) -> list[bytes]:
         """The channels of a kind that have subscribers here or at the peers in `scope`."""
         return list(dict.fromkeys([*self._subscribers[kind], *self._remote[kind].names(scope)]))
+
+    def count_names(self, kind: ChannelKind, scope: Scope) -> int:
+        """The number of `names`, without listing the local ones."""
+        local = self._subscribers[kind]
+        return len(local) + len({*filterfalse(local.__contains__, self._remote[kind].names(scope))})
 
     def subscribers(self, kind: ChannelKind, name: bytes, scope: Scope = ()) -> int:
         """The number of a channel's subscribers here and at the peers in `scope`."""

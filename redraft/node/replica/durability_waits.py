@@ -9,6 +9,7 @@ Invariant: a session has at most one wait, and is blocked while it lasts.
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -52,6 +53,8 @@ class DurabilityWaits:
         self._raft = raft
         self.wanted: dict[Session, DurabilityTarget] = {}
         """The durability target of each waiting session."""
+        self._queues: dict[tuple[int, int], list[tuple[int, int, Session]]] = {}
+        """By the numbers of nodes that they want, the sessions in the order of their write indexes and ids."""
 
     def wait(self, session: Session, wanted: DurabilityTarget, timeout_ms: int) -> Reply:
         """Reply once the durability target is met or the timeout expires (0: no timeout)."""
@@ -59,8 +62,9 @@ class DurabilityWaits:
         if _is_enough(durable, wanted):
             return wanted.reply(durable)
         self.wanted[session] = wanted._replace(since_ns=self._clock.monotonic_ns())
+        insort(self._queues.setdefault((wanted.here, wanted.others), []), (wanted.write_index, session.id, session))
         deadline_ns = self._clock.monotonic_ns() + timeout_ms * 1_000_000 if timeout_ms else None
-        blocked = Blocked(WaitKind.LOG, deadline_ns, lambda: self._answer(session), lambda: self.wanted.pop(session, 0))
+        blocked = Blocked(WaitKind.LOG, deadline_ns, lambda: self._answer(session), lambda: self._end(session))
         blocked.on_error = lambda: self._refuse(session, errors.UNBLOCKED)
         self._registry.block(session, blocked)
         return NO_REPLY
@@ -78,18 +82,28 @@ class DurabilityWaits:
             wanted = self.wanted[session]
             self.wanted[session] = wanted._replace(argv=[*wanted.argv[:-1], b"1"])  # they retry it
             return
-        wanted = self.wanted.pop(session)
+        wanted = self._end(session)
         self._registry.unblock(session, wanted.reply(self.durable(wanted.write_index)))
 
     def _refuse(self, session: Session, text: str) -> None:
-        del self.wanted[session]
+        self._end(session)
         self._registry.unblock(session, CommandError(text))
+
+    def _end(self, session: Session) -> DurabilityTarget:
+        wanted = self.wanted.pop(session)
+        queue = self._queues[wanted.here, wanted.others]
+        del queue[bisect_left(queue, (wanted.write_index, session.id))]
+        if not queue:
+            del self._queues[wanted.here, wanted.others]
+        return wanted
 
     def step(self) -> None:
         """Reply to the sessions whose durability target is now met."""
-        for session, wanted in list(self.wanted.items()):
-            if _is_enough(self.durable(wanted.write_index), wanted):
-                self._answer(session)
+        if self._raft.leader is None:
+            return
+        for queue in [*self._queues.values()]:
+            while queue and _is_enough(self.durable(queue[0][0]), self.wanted[queue[0][2]]):
+                self._answer(queue[0][2])
 
     def on_leadership_lost(self) -> None:
         """Leave all waits to the next leader, because only it knows the followers' progress."""
@@ -100,13 +114,14 @@ class DurabilityWaits:
         if session.kind is SessionKind.PROXY:  # its sender retries
             self._refuse(session, errors.UNBLOCKED_BY_CHANGE)
             return
-        wanted = self.wanted.pop(session)
+        wanted = self._end(session)
         passed_ms = (self._clock.monotonic_ns() - wanted.since_ns) // 1_000_000
         self._registry.return_calls(session, [with_remaining_timeout(wanted.argv, passed_ms)])
 
     def check(self) -> None:
         """Assert the invariants."""
         assert all(session.blocked is not None for session in self.wanted)
+        assert {each[2] for queue in self._queues.values() for each in queue} == self.wanted.keys()
 
 
 def _is_enough(durable: Durable, wanted: DurabilityTarget) -> bool:

@@ -74,8 +74,3 @@ class SentinelLink:
         if not self._session.close_after_reply:
             self._session.answer(CommandError(text))
             self._registry.disconnect(self._session)
-
-
-def sentinel_sessions(registry: SessionRegistry) -> list[Session]:
-    """Return the clients of the Sentinel port."""
-    return [each for each in registry.clients.values() if isinstance(each.link, SentinelLink)]

@@ -24,6 +24,8 @@ class _Trait(enum.Flag):
     """Request tracing counts it as a wait for locks."""
     UNINTERRUPTIBLE = enum.auto()
     """It does not end early when the client stops sending, although it has a timeout."""
+    NOTED = enum.auto()
+    """Although it is transparent, the session may gain a timeout, watches or a link with it (`census`)."""
 
 
 @enum.unique
@@ -32,9 +34,9 @@ class WaitKind(enum.Enum):
 
     BATCH = "a shared batch or the coordinator", _Trait.TRANSPARENT
     LEADER = "a leader, or its answer", _Trait.TRANSPARENT
-    GATHER = "the replies of several shards or nodes", _Trait.TRANSPARENT
-    SLOT = "a frozen slot, or the leaders of all shards", _Trait.TRANSPARENT
-    METADATA = "the cluster's feature level or users", _Trait.TRANSPARENT
+    GATHER = "the replies of several shards or nodes", _Trait.TRANSPARENT | _Trait.NOTED
+    SLOT = "a frozen slot, or the leaders of all shards", _Trait.TRANSPARENT | _Trait.NOTED
+    METADATA = "the cluster's feature level or users", _Trait.TRANSPARENT | _Trait.NOTED
     DISK = "cold values", _Trait.TRANSPARENT | _Trait.UNSTARTED
     APPLY = "the local replicas, for a report", _Trait.TRANSPARENT | _Trait.UNSTARTED
     LOCK = "a cross-shard transaction", _Trait.TRANSPARENT | _Trait.UNSTARTED | _Trait.LOCK_STAGE
@@ -50,6 +52,7 @@ class WaitKind(enum.Enum):
     def __init__(self, _description: str, traits: _Trait) -> None:
         self.is_unbounded = _Trait.UNBOUNDED in traits
         self.is_transparent = _Trait.TRANSPARENT in traits
+        self.is_noted = _Trait.NOTED in traits or not self.is_transparent
         self.is_unstarted = _Trait.UNSTARTED in traits
         self.is_lock_stage = _Trait.LOCK_STAGE in traits
         self.is_interruptible = _Trait.UNINTERRUPTIBLE not in traits

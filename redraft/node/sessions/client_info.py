@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.sessions.census import HTTP_CLIENT_ADDRESS
 from redraft.node.sessions.session import Session
 from redraft.node.sessions.subscriptions import NAMED, PATTERN, SHARD, Subscriptions
 from redraft.shard.entry import pack
 
 SESSION_BYTES = 3700
 """The memory used by an idle connection (measured with CPython 3.11)."""
-HTTP_CLIENT_ADDRESS = "http"
-"""The address of the in-process connections that serve HTTP requests."""
 
 
 def is_redis_client(session: Session) -> bool:

@@ -98,12 +98,10 @@ class MemoryLimits:
         return max(MIN_REPLY_LIMIT_BYTES, (self.capacity_bytes() - self.resident_bytes()) // REPLY_COPIES)
 
     def _held_bytes(self) -> int:
-        return sum(
-            [
-                session.pending_reply_bytes()
-                for session in (*self._registry.proxies, *self._registry.sub_sessions.values())
-            ]
-        )
+        registry = self._registry
+        registry.holding_replies = {each for each in registry.holding_replies if each.out or each.segments}
+        proxies = registry.holding_replies | (registry.proxies.keys() & registry.outgoing.keys())
+        return sum([session.pending_reply_bytes() for session in (*proxies, *registry.sub_sessions.values())])
 
 
 def _pending_reply_bytes(owner: object) -> int:

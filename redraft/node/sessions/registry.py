@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from itertools import count, islice
+from operator import attrgetter
 from typing import Any, TypeVar
 
 from redraft.common.clock import Clock
@@ -24,6 +25,7 @@ from redraft.node.base.events import Event
 from redraft.node.base.scheduler import Scheduler
 from redraft.node.base.timers import Timer
 from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.census import HTTP_CLIENT_ADDRESS, Census
 from redraft.node.sessions.client_ids import ID_LIMIT, client_ids
 from redraft.node.sessions.exec_undo import ExecUndo
 from redraft.node.sessions.origin import SessionKind
@@ -36,6 +38,7 @@ from redraft.resp.reply import NIL_ARRAY
 
 T = TypeVar("T")
 _NIL_REPLIES = (encode(NIL_ARRAY, 2), encode(NIL_ARRAY, 3))
+_IS_INTERNAL = attrgetter("is_internal")
 _NS_PER_CLIENT_ID = 100_000
 """A lower bound on the mean time between a process's new connections."""
 _AWAITS_COMMITS = Blocked(WaitKind.LOCK)
@@ -53,11 +56,15 @@ class SessionRegistry:
         self._clock = clock
         self.clients: dict[int, Session] = {}
         """Client sessions by id, in connection order. Excludes proxy sessions."""
+        self.sentinel_clients: dict[Session, None] = {}
+        """Those among them that use the Sentinel port."""
         self.sub_sessions: dict[int, Session] = {}
         """Internal sessions that execute a sub-request on one shard (`sub_sessions`) or the node's own commands
         (`node.placement.migration`)."""
         self.proxies: dict[Session, Callable[[Session], None]] = {}
         """Proxy sessions for clients of other nodes, each with its response callback (see `request_handler`)."""
+        self.holding_replies: set[Session] = set()
+        """The proxy sessions that may have replies to a part of their request."""
         self.outgoing: dict[Session, None] = {}
         """An ordered set of the sessions that have output to send or must be closed."""
         self.fanout: dict[Session, None] = {}
@@ -71,6 +78,8 @@ class SessionRegistry:
         self.scheduler, self.timers = scheduler, scheduler.timers
         self._schedule_wake = scheduler.dispatch.task(self.wake, lambda: self.woken)
         self._schedule_fanout = scheduler.background.task(self.advance_fanout, lambda: self.fanout)
+        self.census = Census(self.clients, scheduler)
+        self._counted = self.census.counted
         self.exec_undo = ExecUndo()
         self.session_closed: Event[[Session]] = Event()
         """Callbacks for each closed session, including proxy sessions. They must be idempotent (`clean_up`)."""
@@ -112,6 +121,8 @@ class SessionRegistry:
         steady_ms = self._clock.monotonic_ns() // 1_000_000
         session = Session(next(self._client_ids), address, local_address, RequestParser(limits), steady_ms, unix=unix)
         self.clients[session.id] = session
+        if address == HTTP_CLIENT_ADDRESS:
+            self.census.note(session)
         return session
 
     def new_id(self) -> int:
@@ -125,6 +136,8 @@ class SessionRegistry:
         session.mark_closed()
         if not session.is_internal:
             del self.clients[session.id]
+            self.sentinel_clients.pop(session, None)
+            self.census.forget(session)
         self.clean_up(session)
         if session.link is not None:
             session.link.close()
@@ -223,8 +236,10 @@ class SessionRegistry:
     def take_outgoing(self) -> dict[Session, None]:
         """Drain `outgoing`, and return the client sessions that have output, in order."""
         taken, self.outgoing = self.outgoing, {}
-        for sub_session in self.sub_sessions.values():  # their replies are consumed internally
-            taken.pop(sub_session, None)
+        if self.sub_sessions:  # their replies are consumed internally
+            for sub_session in [*filter(_IS_INTERNAL, taken)]:
+                if sub_session.id in self.sub_sessions:
+                    del taken[sub_session]
         if self.output_filter is not None:
             taken = self.output_filter(taken)
         if self.on_output is not None:
@@ -269,6 +284,8 @@ class SessionRegistry:
         """Suspend a session until `unblock`. If it is already blocked, this continues the same wait."""
         blocked.is_abandoned = session.blocked is not None and session.blocked.is_abandoned
         session.blocked = blocked
+        if blocked.on_timeout is not None or blocked.kind.is_noted or session in self._counted:
+            self.census.note(session)
         if blocked.deadline_ns is not None and blocked.on_timeout is not None:
             blocked.timer = self.timers.at(blocked.deadline_ns, lambda: self._time_out(session, blocked))
 
@@ -277,10 +294,11 @@ class SessionRegistry:
         """A faster `block` for batched commands, whose wait has no deadline and cannot be interrupted."""
         session.blocked = HELD
 
-    @staticmethod
-    def release(session: Session) -> None:
+    def release(self, session: Session) -> None:
         """End a wait that has no deadline, without a reply. The caller is responsible for resuming the session."""
         session.blocked = None
+        if session in self._counted:
+            self.census.note(session)
 
     def detach_backlog(self, session: Session) -> list[list[bytes]]:
         """Release a session so that its waiting commands can be dispatched. Removes and returns its backlog, which the
@@ -301,6 +319,8 @@ class SessionRegistry:
             blocked.timer.cancel()
         if session.closed:
             return
+        if session in self._counted:
+            self.census.note(session)
         was_abandoned = blocked is not None and blocked.is_abandoned and reply is NIL_ARRAY
         if was_abandoned or (is_lost_leader_error(reply) and self.should_disconnect(session)):
             self.disconnect(session)
@@ -395,6 +415,7 @@ class SessionRegistry:
         for session in self.clients.values():
             session.check()
             assert not session.out or session in self.outgoing or session in self.fanout or session in self.withheld
+        self.census.check()
         assert all(session.segments or session.killed for session in self.exec_undo.pending)
 
 

@@ -179,7 +179,9 @@ class TimeSlices:
         limit = self._settings.client_query_buffer_limit
         if not session.authenticated:
             limit = min(limit, UNAUTHENTICATED_BYTES)
-        size = session.input_bytes() + (session.multi_bytes if session.multi else 0)
+        if size := session.input_bytes():
+            self._registry.census.note(session)
+        size += session.multi_bytes if session.multi else 0
         if size > limit and not session.killed:
             self._log_throttle.warning(
                 log,
@@ -193,6 +195,7 @@ class TimeSlices:
     def feed(self, session: Session, data: bytes) -> None:
         """Buffer a session's input and, unless it is preempted, process it for one time slice."""
         session.unread.append(memoryview(data))
+        self._registry.census.note(session)
         if not self.is_preempted(session):
             self.begin()
             self.process_input(session)

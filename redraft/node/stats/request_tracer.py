@@ -75,6 +75,8 @@ class RequestTracer:
         """When the event loop last found its sockets readable."""
         self._searched_ms = 0
         """The search for slow requests has covered those received up to this time."""
+        self.unsearched: dict[Session, None] = {}
+        """The clients that have sent input since."""
         self.reset()
         registry.session_closed.subscribe(self._on_closed)
 
@@ -181,6 +183,7 @@ class RequestTracer:
 
     def _on_closed(self, session: Session) -> None:
         """A client that gives up has waited at least until then."""
+        self.unsearched.pop(session, None)
         if session in self.traces:
             self._finish_all(session)
 
@@ -224,10 +227,11 @@ class RequestTracer:
         if until_ms - after_ms < SLOW_MS:
             return
         self._searched_ms = until_ms
-        if sampler.weight > 1 or sampler.skipped_until_ns >= after_ms * 1_000_000:
-            for session in self._registry.clients.values():
-                if after_ms < session.last_active_ms <= until_ms and self._is_unanswered(session):
-                    self._on_slow(session)
+        has_skipped = sampler.weight > 1 or sampler.skipped_until_ns >= after_ms * 1_000_000
+        for session in [each for each in self.unsearched if each.last_active_ms <= until_ms]:
+            del self.unsearched[session]
+            if has_skipped and self._is_unanswered(session):
+                self._on_slow(session)
 
     def _on_slow(self, session: Session) -> None:
         received_ns, traces = session.last_active_ms * 1_000_000, self.traces.get(session)

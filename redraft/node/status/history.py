@@ -17,7 +17,7 @@ from redraft.common.activity import INTERVAL_SECONDS, MAX_SAMPLES
 from redraft.common.request_latency import Latencies, merge_latencies
 from redraft.ids import NodeId
 from redraft.node.node import Node
-from redraft.node.sessions.client_info import is_redis_client
+from redraft.node.sessions.census import Trait
 from redraft.node.shards.context import ShardContext
 from redraft.node.stats.command_stats import called
 from redraft.node.stats.slowlog import MIN_BYTES
@@ -95,6 +95,7 @@ class History:
     def _sample(self, interval: int) -> Sample:
         node, before = self._node, self._counters
         now = self._counters = self._read_counters()
+        census = node.registry.census.totals()
         seconds = max(1.0, (now.time_ns - before.time_ns) / 1e9)
         return Sample(
             interval,
@@ -104,7 +105,7 @@ class History:
             now.tick_us - before.tick_us,
             node.process.rss_bytes(),
             self._max_lag(),
-            sum(map(is_redis_client, node.registry.clients.values())),
+            census.clients - census.traits[Trait.HTTP],
             {kind: each - before.requests[kind] for kind, each in now.requests.items()},
         )
 

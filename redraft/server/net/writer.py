@@ -104,6 +104,7 @@ class Writer:
         """Buffer `data` until the socket is writable, and enforce the output limits."""
         connection.unsent.append(data)
         connection.unsent_bytes += len(data)
+        self._node.registry.census.note(connection.session)
         self.watch(connection, connection.watching | select.EPOLLOUT)
         self.check_output_limit(connection)
         if connection.unsent_bytes > GUARANTEED_BYTES:

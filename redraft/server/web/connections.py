@@ -14,7 +14,7 @@ import trio
 from redraft.acl.user import User
 from redraft.http.view import UnavailableError
 from redraft.node.node import Node
-from redraft.node.sessions.client_info import HTTP_CLIENT_ADDRESS
+from redraft.node.sessions.census import HTTP_CLIENT_ADDRESS
 from redraft.node.sessions.session import Session
 from redraft.server.net.acceptor import Acceptor
 from redraft.server.net.resp_client import Client, StepError, Words, open_in_process

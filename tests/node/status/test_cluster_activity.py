@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.common.activity import INTERVAL_SECONDS, MAX_SAMPLES, Activity, Point
-from redraft.node.sessions.client_info import HTTP_CLIENT_ADDRESS
+from redraft.node.sessions.census import HTTP_CLIENT_ADDRESS
 from redraft.node.status.cluster_activity import SAMPLING_DELAY_MS, ClusterActivity
 from redraft.node.status.history import History, cluster_time_ms
 from support.fleet import Fleet, say

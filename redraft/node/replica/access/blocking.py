@@ -97,6 +97,7 @@ class Blocking:
         self._proxies = proxies
         self._claim_timers = claim_timers
         self._sessions: dict[int, Session] = {}
+        self._tokens: dict[Session, int] = {}
         self._calls: dict[int, BlockedCall] = {}
         """The command of each wait, as the client sent it: SLOWLOG shows it when the wait is over."""
         self._keeps_positions = False
@@ -128,7 +129,7 @@ class Blocking:
         token = session.forwarding.wait_token or node.random.getrandbits(TOKEN_BITS) | 1
         began_ms, session.forwarding.wait_began_ms = session.forwarding.wait_began_ms, 0
         session.forwarding.wait_token = 0
-        self._sessions[token] = session
+        self._sessions[token], self._tokens[session] = session, token
         self._calls[token] = BlockedCall(command, argv, node.clock.monotonic_ns(), began_ms)
         self._registry.block(
             session,
@@ -188,6 +189,7 @@ class Blocking:
 
     def _on_served(self, ended: list[tuple[int, Any]]) -> None:
         """Handle completed waits, given as (token, reply). A Waiter as the reply means that a new leader ended it."""
+        woken: dict[int, Waiter] = {}
         for token, reply in ended:
             self.last_served_index = self._shard.applied.index
             if token == ALL_WAITS:
@@ -195,9 +197,10 @@ class Blocking:
             elif token in self._forwarded:
                 self._forwarded[token] = reply
             elif reply is REGISTERED:
+                woken.pop(token, None)
                 self.placeholder_registered.emit(token)
             elif isinstance(reply, Waiter) and reply.node:
-                self.placeholder_woken.emit(reply)
+                woken[token] = reply
             elif isinstance(reply, Waiter):
                 self._retry(token, reply)
             elif self._was_straddling(token, reply):
@@ -205,6 +208,8 @@ class Blocking:
             else:
                 self._record_pop(token, reply)
                 self._finish(token, reply)
+        for waiter in woken.values():
+            self.placeholder_woken.emit(waiter)
 
     def on_applied(self) -> None:
         """Follow the entries that were just applied."""
@@ -303,7 +308,7 @@ class Blocking:
     def follow_log(self, session: Session, token: int, term: Term, call: BlockedCall, ended: Any = NO_REPLY) -> None:
         """Wait for the log to decide a blocking command whose leader in `term` was lost. `ended` is the reply that the
         log has already produced, if any."""
-        self._sessions[token] = session
+        self._sessions[token], self._tokens[session] = session, token
         self._calls[token] = call
         if ended is not NO_REPLY:
             self._on_served([(token, ended)])
@@ -369,7 +374,9 @@ class Blocking:
             timer.cancel()
         self._following.pop(token, None)
         self._calls.pop(token, None)
-        return self._sessions.pop(token, None)
+        if (session := self._sessions.pop(token, None)) is not None:
+            self._tokens.pop(session, None)
+        return session
 
     def _end(self, token: int, reason: bytes) -> None:
         """End a wait early, unless it is served first. `reason` is TIMEOUT, ERROR or CHANGE."""
@@ -404,7 +411,7 @@ class Blocking:
     def unblock_and_reply(self, session: Session, requester: Session, *, by_error: bool) -> bool:
         """End a session's wait by a log entry, whose reply tells `requester` whether it ended the wait or an element
         came first. Returns False if no entry from this node can end the wait."""
-        token = next((token for token, each in self._sessions.items() if each is session), 0)
+        token = self._tokens.get(session, 0)
         shard = self._shard
         leader = shard.raft.leader
         can_propose = leader is not None and leader.transferee == NO_NODE  # else the entry would be refused
@@ -436,6 +443,7 @@ class Blocking:
 
     def check(self) -> None:
         """Assert the invariants."""
+        assert self._tokens == {session: token for token, session in self._sessions.items()}
         assert self._following.keys() <= self._sessions.keys()
         assert self._timers.keys() <= self._sessions.keys()
         assert self._calls.keys() <= self._sessions.keys()

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from redraft.commands.blocking_calls import parse_blocking
 from redraft.commands.reservations import value_of_type
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.key_set import KeySet
@@ -56,10 +55,9 @@ class ClaimTimers:
     def _maybe_due_ms(self, db_key: DbKey) -> int | None:
         """When the first of a stream's waiters can claim an entry."""
         min_idle_ms: dict[bytes, int] = {}
-        for waiter in self._shard.keyspace.waiters.at(db_key):
-            if waiter.needs_key and (call := parse_blocking(waiter.argv)).claim_ms is not None:
-                assert call.group is not None
-                min_idle_ms[call.group] = min(call.claim_ms, min_idle_ms.get(call.group, call.claim_ms))
+        for lane in self._shard.keyspace.waiters.by_key.get(db_key, ()):
+            if lane.group is not None and lane.claim_ms is not None:
+                min_idle_ms[lane.group] = min(lane.claim_ms, min_idle_ms.get(lane.group, lane.claim_ms))
         if not min_idle_ms:
             return None
         context = self._shard.executor.read_context

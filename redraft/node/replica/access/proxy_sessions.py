@@ -99,6 +99,7 @@ class ProxySessions:
         proxy = self.sessions.pop((sender, number), None)
         if proxy is not None:
             del self._registry.proxies[proxy]
+            self._registry.holding_replies.discard(proxy)
             self.unanswered.pop(proxy, None)
             self._spanning.pop(proxy, None)
             self._registry.close(proxy)
@@ -119,6 +120,8 @@ class ProxySessions:
             if self._shard.raft.leader is None:
                 # Otherwise its watches would appear valid when this node becomes leader again.
                 self.close(sender, request.session)
+        elif proxy.out or proxy.segments:
+            self._registry.holding_replies.add(proxy)
 
     def _kind(self, recording: Recording, request: Request, data: bytes) -> AnswerKind:
         raft = self._shard.raft

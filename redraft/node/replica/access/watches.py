@@ -25,10 +25,10 @@ is observed exactly while any key is.
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import chain
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from redraft.commands import errors
@@ -52,9 +52,14 @@ if TYPE_CHECKING:
     from redraft.keyspace.keyspace import Keyspace
     from redraft.keyspace.ownership import Ownership
     from redraft.keyspace.waiters import DbKey
-    from redraft.node.base.state import NodeState, ShardState
+    from redraft.node.base.state import ShardState
+    from redraft.node.core import NodeCore
+    from redraft.node.replica.locks.waiter_keys import WaiterKeys
     from redraft.node.sessions.session import Session
     from redraft.shard.shard import Shard
+
+MAX_FOLLOWED_WAITERS = 16
+"""Beyond this many, a write counts as reaching all keys that are linked to its own."""
 
 
 class KeyState(enum.Enum):
@@ -80,14 +85,14 @@ class Watch:
 class Watches:
     """The watched keys of one shard."""
 
-    def __init__(self, node: NodeState[ShardState], shard: Shard) -> None:
+    def __init__(self, node: NodeCore[ShardState], shard: Shard, waiter_keys: WaiterKeys) -> None:
         self._shard = shard
+        self._waiter_keys = waiter_keys
         self._unapplied = shard.unapplied
         self._keyspace = shard.keyspace
         self._table = node.table
+        self._census = node.registry.census
         self._history = KeyHistory(node, shard)
-        self._waiter_arguments: tuple[object, set[bytes]] = None, set()
-        """A version of the waiters, and all their arguments."""
         self.watchers: dict[tuple[int, bytes], dict[Session, Watch]] = {}
         """(database, key) → its watchers."""
         self.sessions: dict[int, Session] = {}
@@ -108,13 +113,14 @@ class Watches:
             raise CommandError(errors.DB_INDEX_OUT_OF_RANGE)
         db_key, state = (database, key), session.watch
         if db_key not in state.records:
+            self._census.note(session)
             state.is_pinned |= self._table.log_level < WATCH_RECORDS
             state.is_dirty |= not self._owns(key)
             applied, exists = self._shard.applied, db.exists(key, now_ms)
             field_ms = _next_field_deadline(db, key, now_ms) if exists and db.field_deadlines.size else NEVER_MS
             state.records[db_key] = WatchRecord(
                 db_key, self._shard.group, applied.index, applied.term, exists,
-                field_ms if field_ms < NEVER_MS else None, not (state.is_dirty or self._is_waiter_target(db_key)),
+                field_ms if field_ms < NEVER_MS else None, not (state.is_dirty or self._waiter_keys.may_change(db_key)),
             )  # fmt: skip
             if not state.is_dirty:
                 self._observe(session, db, db_key, now_ms)
@@ -123,17 +129,6 @@ class Watches:
 
     def _owns(self, key: bytes) -> bool:
         return self._keyspace.ownership is None or self._keyspace.ownership.owns(key_slot(key))
-
-    def _is_waiter_target(self, db_key: DbKey) -> bool:
-        """Whether a blocked command may change a key, which needs no entry that names it."""
-        waiters = self._keyspace.waiters
-        if self._waiter_arguments[0] is not waiters.version:
-            self._waiter_arguments = waiters.version, {*chain(*(each.argv for each in waiters.by_token.values()))}
-        return db_key[1] in self._waiter_arguments[1] and any(
-            db_key in footprint(self._table.lookup_logged(each.argv), each.argv, each.database).writes
-            for each in waiters.by_token.values()
-            if db_key[1] in each.argv
-        )
 
     def _observe(self, session: Session, db: Database, db_key: DbKey, now_ms: int) -> None:
         key = db_key[1]
@@ -164,6 +159,8 @@ class Watches:
     def unwatch(self, session: Session) -> None:
         """Remove all watches of a session and reset its conflict state."""
         state = session.watch
+        if session in self._census.counted:
+            self._census.note(session)
         if state.records:
             self._stop_observing(session, state.keys)
             state.records, state.unreported = {}, []
@@ -198,14 +195,15 @@ class Watches:
         """Mark a batch as suspect for the watchers of a write's keys. Called only while there are watchers."""
         if command.is_speculative:
             return  # its keys are known only after speculative execution
-        for scope in self._reached(footprint(command, argv, database).writes):
+        written = footprint(command, argv, database).writes
+        for scope in written:
             if scope[1] is None:
                 for session in self.sessions.values():
                     if any(covers((scope,), db_key) for db_key in session.watch.keys):
                         session.watch.suspect = batch
-            elif scope in self.watchers:
-                for session in self.watchers[scope]:
-                    session.watch.suspect = batch
+        for db_key in self.watchers.keys() & self._reached(written):
+            for session in self.watchers[db_key]:
+                session.watch.suspect = batch
 
     def on_speculated(self, batch: Batch) -> None:
         """Mark a batch as suspect for the watchers of the keys that its speculative execution changed."""
@@ -225,7 +223,8 @@ class Watches:
             for step, arguments, number in run.calls():
                 if step.kind is not Kind.DATA_WRITE or step.is_speculative:
                     continue  # `on_speculated` handles scripts
-                if covers(self._reached(footprint(step, arguments, number).writes), db_key):
+                written = footprint(step, arguments, number).writes
+                if covers(written, db_key) or db_key in self._reached(written):
                     return True
         return False
 
@@ -236,23 +235,26 @@ class Watches:
             found += footprint(self._table.lookup_logged(argv), argv, database).writes
         return set(self._reached(found))
 
-    def _reached(self, written: Sequence[Scope]) -> Sequence[Scope]:
+    def _reached(self, written: Sequence[Scope]) -> Collection[Scope]:
         """These scopes, and the keys that blocked commands may change in turn (a BLMOVE's destination)."""
         waiters = self._keyspace.waiters
         if not waiters:
             return written
-        reached = dict.fromkeys(written)
-        queue = list(reached)
+        reached, queue, followed = {*written}, [*written], 0
         while queue:
             database, key = queue.pop()
             if database is None or key is None:
                 continue  # a blocked command stays within its database
-            for waiter in waiters.at((database, key)):
+            lanes = waiters.by_key.get((database, key), {})
+            followed += sum(map(len, islice(lanes.values(), MAX_FOLLOWED_WAITERS + 1)))
+            if followed > MAX_FOLLOWED_WAITERS:
+                return reached | self._waiter_keys.linked(waiters.by_key.keys() & written)
+            for waiter in waiters.queued((database, key)):
                 for scope in footprint(self._table.lookup_logged(waiter.argv), waiter.argv, database).writes:
                     if scope not in reached:
-                        reached[scope] = None
+                        reached.add(scope)
                         queue.append(scope)
-        return list(reached)
+        return reached
 
     def must_abort(self, session: Session, now_ms: int) -> bool:
         """Whether the session's EXEC must abort, judging by the keys that this node observes."""

@@ -97,6 +97,11 @@ class LockTable:
         self._queue: dict[KeyLock | Turn, None] = {}
         self._deferred: dict[tuple[tuple[bytes, ...], int], KeySet] = {}
         """The node's own writes that wait for locks, with their databases. They precede the queue."""
+        self._deferred_sets: set[frozenset[DbKey]] = set()
+        self._deferred_keys = KeySet()
+        """The keys of those that wait for no stalled transaction."""
+        self._may_log_deferred = False
+        """Whether a lock has ended or stalled since they were examined."""
         self.wanted = KeySet()
         """What new commands must wait for, although it is not locked yet."""
         self.contended = KeySet()
@@ -148,7 +153,7 @@ class LockTable:
         return self._held
 
     def _unlock(self, keys: KeySet) -> None:
-        self._served_with = None
+        self._served_with, self._may_log_deferred = None, True
         self._held.writes -= keys.writes
         if keys.reads:
             self._held.reads -= keys.reads - set[DbKey]().union(*[keys.reads & each.reads for each in self._locks()])
@@ -158,7 +163,7 @@ class LockTable:
 
     def may_block(self) -> bool:
         """Whether `blocks` can hold for any key."""
-        return self.has_locks or bool(self.waiter_keys.reserved())
+        return self.has_locks or self.waiter_keys.may_reserve()
 
     def blocks(self, keys: KeySet) -> bool:
         """Whether a command would meet a lock or a reserved key. A lock on the whole shard stops its log, so reads need
@@ -166,7 +171,7 @@ class LockTable:
         held = self.held()
         if keys.conflicts(held) and (keys.writes or WHOLE_SHARD not in held.writes):
             return True
-        return keys.uses(self.waiter_keys.reserved())
+        return self.waiter_keys.is_reserved(keys)
 
     def is_locked(self, key: DbKey) -> bool:
         """Whether a key is locked by name or prefix. A lock on the whole shard holds back the node's own writes."""
@@ -220,14 +225,21 @@ class LockTable:
 
     def log(self, argv: list[bytes], database: int, keys: KeySet, *, may_wait: bool = True) -> None:
         """Batch one of the node's own writes as soon as its keys are free, unless leadership is lost first."""
-        if may_wait and self.is_active and (keys.conflicts(self.held()) or keys in self._deferred.values()):
-            self._deferred.pop(write := (tuple(argv), database), None)
-            self._deferred[write], self._served_with = keys, None
+        if may_wait and self.is_active and (keys.conflicts(self.held()) or keys.writes in self._deferred_sets):
+            self._defer((tuple(argv), database), keys)
+            self._served_with = None
             self.needs_step.emit()
             return
         batch = self._shard.add_write(None, self._table.lookup_logged(argv), argv, database)
         batch.add_keys(keys)
         self.logged.emit(batch, argv, database)
+
+    def _defer(self, write: tuple[tuple[bytes, ...], int], keys: KeySet) -> None:
+        self._deferred.pop(write, None)
+        self._deferred[write] = keys
+        self._deferred_sets.add(frozenset(keys.writes))
+        if not keys.conflicts(self.stalled):
+            self._deferred_keys.update(keys)
 
     def is_wanted(self, keys: KeySet) -> bool:
         """Whether a new command would overtake a waiting transaction or a starved request."""
@@ -235,9 +247,7 @@ class LockTable:
 
     def is_deferred(self, keys: KeySet) -> bool:
         """Whether a command would overtake one of the node's own writes that is about to be batched."""
-        return bool(self._deferred) and any(
-            keys.conflicts(each) and not each.conflicts(self.stalled) for each in self._deferred.values()
-        )
+        return bool(self._deferred) and keys.conflicts(self._deferred_keys)
 
     def enqueue(self, request: KeyLock | Turn) -> None:
         """Add a request to the queue, unless it already has a place there."""
@@ -278,6 +288,7 @@ class LockTable:
                 KeySet(),
             )
             self.held()
+            self._may_log_deferred = True
             for number, keys in [*self._prepared.items(), *[(each.transaction_id, each.keys) for each in self.holders]]:
                 if number in stalled or number in overdue:
                     self.stalled.update(keys)
@@ -291,6 +302,7 @@ class LockTable:
         self._held, self._ledger, self._stalled_ids = KeySet(), None, (set(), set())
         self.wanted, self.contended, self.stalled, self.overdue = KeySet(), KeySet(), KeySet(), KeySet()
         self._starved.leases, self._withheld = {}, set()
+        self._deferred_sets, self._deferred_keys = set(), KeySet()
         self._shard.is_locked = False
         self.refresh()
         for turn in turns:
@@ -344,15 +356,16 @@ class LockTable:
         return granted
 
     def _log_deferred(self) -> None:
-        deferred, self._deferred = self._deferred, {}
-        for (argv, database), keys in deferred.items():
-            if not keys.conflicts(self.held()):
-                self.log([*argv], database, keys, may_wait=False)
-                continue
-            self._deferred[argv, database] = keys
-            if not keys.conflicts(self.stalled):
-                self.wanted.update(keys)
-                self.contended.update(keys)
+        if self._may_log_deferred:
+            deferred, self._deferred, self._may_log_deferred = self._deferred, {}, False
+            self._deferred_sets, self._deferred_keys = set(), KeySet()
+            for (argv, database), keys in deferred.items():
+                if keys.conflicts(self.held()):
+                    self._defer((argv, database), keys)
+                else:
+                    self.log([*argv], database, keys, may_wait=False)
+        self.wanted.update(self._deferred_keys)
+        self.contended.update(self._deferred_keys)
 
     def _serve_queue(self) -> list[KeyLock]:
         granted, reserved, fed = [], self.waiter_keys.reserved(), self.fed_keys()

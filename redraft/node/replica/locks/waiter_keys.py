@@ -8,15 +8,19 @@ moment that it has data until that command has run.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
 from itertools import product
+from typing import NamedTuple
 
 from redraft.commands.blocking_calls import parse_blocking
 from redraft.commands.lock_keys import keys_of
 from redraft.commands.table import CommandTable
 from redraft.keyspace.key_set import KeySet
-from redraft.keyspace.waiters import DbKey, ListEnd, Waiter
+from redraft.keyspace.waiters import DbKey, ListEnd, Waiter, Waiters
+from redraft.node.replica.locks.linked_keys import Group, LinkedKeys, count_down
 from redraft.shard.shard import Shard
+
+MAX_EXAMINED_KEYS = 16
+"""A follower assumes that among more awaited keys than this, one has data."""
 
 
 def source_keys(waiter: Waiter) -> set[DbKey]:
@@ -24,32 +28,48 @@ def source_keys(waiter: Waiter) -> set[DbKey]:
     return {(waiter.database, key) for key in waiter.keys}
 
 
+class _Usage(NamedTuple):
+    """The keys of one waiter."""
+
+    group: Group
+    """All of them. It is marked if the waiter is a consuming placeholder."""
+    targets: frozenset[DbKey] = frozenset()
+    ends: frozenset[ListEnd] = frozenset()
+
+
 class WaiterKeys:
-    """An index of one shard's waiters, which is brought up to date when it is used."""
+    """An index of one shard's waiters. When it is used, it follows the changes since its last use."""
 
     def __init__(self, shard: Shard, table: CommandTable) -> None:
         self._shard = shard
         self._table = table
-        self.woken: dict[int, int] = {}
-        """On the leader, the placeholders whose nodes have yet to try again, each with how long ago it was woken."""
-        self._version: object = None
-        self._known: dict[int, tuple[Waiter, frozenset[DbKey]]] = {}
-        self._links: dict[DbKey, Counter[frozenset[DbKey]]] = {}
-        self._consumers: dict[int, frozenset[DbKey]] = {}
-        self._changed_by: dict[int, frozenset[DbKey]] = {}
+        self._woken: set[int] = set()
+        self._reserved: tuple[object, set[DbKey]] = None, set()
+        """A state of the leader, and its reserved keys."""
+        self._reset(None)
+
+    def _reset(self, waiters: Waiters | None) -> None:
+        self._waiters = waiters
+        self._usages: dict[int, _Usage] = {}
+        self._links = LinkedKeys()
+        self._target_counts: Counter[DbKey] = Counter()
         self._targets: set[DbKey] = set()
         """The keys that a waiter may change when it is served from another."""
-        self._awaited: set[DbKey] = set()
-        self._ends: dict[int, frozenset[ListEnd]] = {}
+        self._end_counts: Counter[ListEnd] = Counter()
         self.popped_ends: set[ListEnd] = set()
         """Where a push would change what a cross-shard waiter gets, as of the last call of `awaited`."""
+
+    def set_woken(self, token: int, *, is_woken: bool) -> None:
+        """On the leader, record whether the node of a consuming placeholder has yet to try again."""
+        (self._woken.add if is_woken else self._woken.discard)(token)
+        self._reserved = None, set()
 
     def linked(self, keys: set[DbKey]) -> set[DbKey]:
         """These keys and all that are linked to them. May return its argument."""
         if not self._shard.keyspace.waiters.by_token:
             return keys
         self._refresh()
-        return self._reach(keys)
+        return self._links.reach(keys)
 
     def add_linked(self, keys: KeySet) -> None:
         """Add the keys that are linked to these. A pop does not change its other sources, which are empty."""
@@ -60,70 +80,86 @@ class WaiterKeys:
             keys.writes |= linked & self._targets
             keys.reads |= linked - keys.writes
 
+    def may_change(self, key: DbKey) -> bool:
+        """Whether serving a waiter may change a key."""
+        waiters = self._shard.keyspace.waiters
+        if not waiters.by_token:
+            return False
+        self._refresh()
+        return key in self._targets or any(lane.after is None for lane in waiters.by_key.get(key, ()))
+
     def awaited(self) -> set[DbKey]:
-        """The awaited keys, and those linked to them."""
+        """The awaited keys, and those linked to them. The set must not be changed or kept."""
         if not self._shard.keyspace.waiters.placeholders:
             return set()
         self._refresh()
-        return self._awaited
+        return self._links.marked
 
     def reserved(self) -> set[DbKey]:
         """The reserved keys, and those linked to them. A follower must assume that any awaited key with data is."""
         is_leader = self._shard.raft.leader is not None
-        if (is_leader and not self.woken) or not (keys := self.awaited()):
+        if (is_leader and not self._woken) or not (keys := self.awaited()):
             return set()
-        if is_leader:
-            keys = {key for token in self.woken for key in self._consumers.get(token, ())}
-        databases = self._shard.keyspace.databases
-        return self._reach({(number, key) for number, key in keys if key in databases.get(number, ())})
+        if not is_leader:
+            return self._links.reach(self._with_data(keys))
+        keyspace = self._shard.keyspace
+        if self._reserved[0] != (state := (self._shard.applied.index, keyspace.waiters.version)):
+            groups = {self._usages[token].group.keys for token in self._woken if token in self._usages}
+            reserved = self._links.reach(self._with_data(set[DbKey]().union(*groups)))
+            self._reserved = state if keyspace.undo_log is None else None, reserved
+        return self._reserved[1]
 
-    def _reach(self, keys: set[DbKey]) -> set[DbKey]:
-        if not (queue := [*self._links.keys() & keys]):
-            return keys
-        reached = {*keys}
-        while queue:
-            for group in self._links[queue.pop()]:
-                queue += group - reached
-                reached |= group
-        return reached
+    def may_reserve(self) -> bool:
+        """Whether `is_reserved` can hold for any key."""
+        return (self._shard.raft.leader is None and len(self.awaited()) > MAX_EXAMINED_KEYS) or bool(self.reserved())
+
+    def is_reserved(self, keys: KeySet) -> bool:
+        """Whether any of these keys is among the `reserved` ones, which a follower need not list for that."""
+        if self._shard.raft.leader is not None or keys.is_whole or keys.has_prefixes:
+            return keys.uses(self.reserved())
+        awaited = self.awaited() & keys.names()
+        return any(len(each) > MAX_EXAMINED_KEYS or self._with_data(each) for each in self._links.components(awaited))
+
+    def _with_data(self, keys: set[DbKey]) -> set[DbKey]:
+        databases = self._shard.keyspace.databases
+        return {(number, key) for number, key in keys if key in databases.get(number, ())}
 
     def _refresh(self) -> None:
         waiters = self._shard.keyspace.waiters
-        if waiters.version is self._version:
+        if waiters is not self._waiters:
+            self._reset(waiters)
+            waiters.added, waiters.removed = waiters.by_token.copy(), {}
+        elif not (waiters.added or waiters.removed):
             return
-        self._version, current = waiters.version, waiters.by_token
-        self._forget([token for token, (waiter, _) in self._known.items() if current.get(token) is not waiter])
-        for token in current.keys() - self._known.keys():
-            self._add(current[token])
-        self._targets = set[DbKey]().union(*{*self._changed_by.values()})
-        self.popped_ends = set[ListEnd]().union(*{*self._ends.values()})
-        self._awaited = self._reach(set[DbKey]().union(*{*self._consumers.values()}))
+        gone = [self._usages.pop(token) for token in waiters.removed]
+        for token, waiter in waiters.added.items():  # first, so that the groups which stay in use are kept
+            self._add(token, self._usage_of(waiter))
+        for usage in gone:
+            self._remove(usage)
+        waiters.added, waiters.removed = {}, {}
 
-    def _add(self, waiter: Waiter) -> None:
-        if waiter.node:
-            group = frozenset(source_keys(waiter))
-            if (call := parse_blocking(waiter.argv)).consumes:
-                self._ends[waiter.token] = frozenset(
-                    product(group, (True, False) if call.demand > 1 else [call.pops_left])
-                )
-                self._consumers[waiter.token] = group
-        else:
-            group = frozenset(keys_of([(self._table.lookup_logged(waiter.argv), waiter.argv, waiter.database)]).names())
-            self._changed_by[waiter.token] = group if waiter.needs_key else group - source_keys(waiter)
-        self._known[waiter.token] = waiter, group
-        for key in group if len(group) > 1 else ():
-            self._links.setdefault(key, Counter())[group] += 1
+    def _usage_of(self, waiter: Waiter) -> _Usage:
+        sources = frozenset(source_keys(waiter))
+        if not waiter.node:
+            keys = frozenset(keys_of([(self._table.lookup_logged(waiter.argv), waiter.argv, waiter.database)]).names())
+            return _Usage(Group(keys, False), keys if waiter.needs_key else keys - sources)
+        if not (call := parse_blocking(waiter.argv)).consumes:
+            return _Usage(Group(sources, False))
+        ends = frozenset(product(sources, (True, False) if call.demand > 1 else [call.pops_left]))
+        return _Usage(Group(sources, True), ends=ends)
 
-    def _forget(self, tokens: Iterable[int]) -> None:
-        for token in tokens:
-            _, group = self._known.pop(token)
-            self._ends.pop(token, None)
-            self._consumers.pop(token, None)
-            self._changed_by.pop(token, None)
-            for key in group if len(group) > 1 else ():
-                groups = self._links[key]
-                groups[group] -= 1
-                if not groups[group]:
-                    del groups[group]
-                if not groups:
-                    del self._links[key]
+    def _add(self, token: int, usage: _Usage) -> None:
+        self._usages[token] = usage
+        self._links.add(usage.group)
+        if usage.targets:
+            self._target_counts.update(usage.targets)
+            self._targets |= usage.targets
+        if usage.ends:
+            self._end_counts.update(usage.ends)
+            self.popped_ends |= usage.ends
+
+    def _remove(self, usage: _Usage) -> None:
+        self._links.remove(usage.group)
+        targets, ends = count_down(self._target_counts, usage.targets), count_down(self._end_counts, usage.ends)
+        self._targets -= targets
+        self.popped_ends -= ends

@@ -1,7 +1,7 @@
 """A shard leader's handling of placeholders: it wakes their nodes, and evicts those that would delay other waiters.
 
-All placeholders of a node are evicted if its link is lost, or if it leaves a wake-up unanswered for an election
-timeout. That also happens when another shard of the command is unavailable. A live node registers them again.
+All placeholders of a node are evicted if its link is lost, or if it leaves a consumer's wake-up unanswered for an
+election timeout. That also happens when another shard of the command is unavailable. A live node registers them again.
 
 Removals are checked again later: a stalled transaction makes the shard reject them, and an undecided write may yet add
 a placeholder. A new leader removes all placeholders, and later wakes any that an inherited transaction may have added.
@@ -14,14 +14,18 @@ from collections.abc import Set as AbstractSet
 from functools import partial
 
 from redraft.commands.placeholders import removal
+from redraft.commands.reservations import woken_with
 from redraft.ids import NodeId
 from redraft.keyspace.key_set import KeySet
 from redraft.keyspace.waiters import Waiter
+from redraft.node.base.throttle import Throttle
 from redraft.node.replica.locks.waiter_keys import source_keys
 from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
 from redraft.node.transport.transaction_messages import TransactionMessage, Wake
 from redraft.slots import key_slot
+
+REMOVALS_PER_TICK = 128
 
 
 class Notifier:
@@ -37,17 +41,25 @@ class Notifier:
         self._shard_ctx = shard_ctx
         self._shard = shard_ctx.shard
         self._send = send
-        self._unanswered_ms = shard_ctx.locks.waiter_keys.woken
+        self._waiter_keys = shard_ctx.locks.waiter_keys
+        self._unanswered_ms: dict[int, int] = {}
         """How long ago each placeholder was woken, by token. Counted in ticks, so a stall of this node adds little."""
+        self._removals = Throttle(node.scheduler, REMOVALS_PER_TICK)
         self._has_timer = False
-        shard_ctx.blocking.placeholder_woken.subscribe(self._wake)
-        shard_ctx.blocking.placeholder_registered.subscribe(self._on_registered)
+        shard_ctx.blocking.placeholder_woken.subscribe(self._on_woken)
+        shard_ctx.blocking.placeholder_registered.subscribe(self._on_answered)
         shard_ctx.blocking.sealing.subscribe(self._on_sealing)
-        shard_ctx.leadership.lost.subscribe(self._unanswered_ms.clear)
+        shard_ctx.leadership.lost.subscribe(self._on_leadership_lost)
         shard_ctx.leadership.became_ready.subscribe(self._on_ready)
 
     def withdraw(self, token: int) -> None:
         """Remove the placeholder of a wait that has ended."""
+        if token in self._unanswered_ms:  # others wait for this
+            self._withdraw(token)
+        else:
+            self._removals.run(partial(self._withdraw, token))
+
+    def _withdraw(self, token: int) -> None:
         waiter = self._shard.keyspace.waiters.placeholders.get(token)
         if waiter is not None:
             self._remove(waiter, retries=False)
@@ -102,14 +114,28 @@ class Notifier:
         else:
             check()
 
+    def _on_woken(self, waiter: Waiter) -> None:
+        if self._shard.raft.leader is not None:
+            self._wake(waiter)
+            if waiter.token in self._shard.keyspace.waiters.placeholders:
+                for each in woken_with(self._shard.executor.read_context, waiter):
+                    self._wake(each)
+
     def _wake(self, waiter: Waiter) -> None:
         if self._shard.raft.leader is not None and waiter.token not in self._unanswered_ms:
             self._unanswered_ms[waiter.token] = 0
+            if waiter.consumes:
+                self._waiter_keys.set_woken(waiter.token, is_woken=True)
             self._send(NodeId(waiter.node), Wake(self._shard.group, waiter.token))
             self._schedule_tick()
 
-    def _on_registered(self, token: int) -> None:
-        self._unanswered_ms.pop(token, None)
+    def _on_answered(self, token: int) -> None:
+        if self._unanswered_ms.pop(token, None) is not None:
+            self._waiter_keys.set_woken(token, is_woken=False)
+
+    def _on_leadership_lost(self) -> None:
+        for token in [*self._unanswered_ms]:
+            self._on_answered(token)
 
     def _on_sealing(self, slots: AbstractSet[int]) -> None:
         """Remove the placeholders with keys on both sides of a migration. The seal would do so without telling the
@@ -135,9 +161,11 @@ class Notifier:
         overdue = set()
         for token, waited_ms in list(self._unanswered_ms.items()):
             if token not in placeholders:
-                del self._unanswered_ms[token]
+                self._on_answered(token)
             elif waited_ms < settings.election_timeout:
                 self._unanswered_ms[token] += settings.heartbeat_interval
+            elif not placeholders[token].consumes:  # it delays nobody, and may be one of thousands
+                self._on_answered(token)
             else:
                 self._unanswered_ms[token] = 0  # the removal is repeated if it is rejected
                 overdue.add(placeholders[token].node)

@@ -25,6 +25,9 @@ from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.prediction.calls import ShardCalls
 from redraft.resp.reply import NIL_ARRAY
 
+WEIGHT_PER_KEY = 10
+"""A try may test a key, pop from it and add a placeholder, first speculatively and then through the log."""
+
 
 @dataclass(slots=True)
 class Wait:
@@ -67,7 +70,7 @@ class TryOperation(Operation):
         super().__init__(wait.session)
         self.is_speculative = True
         self.declares_no_writes = not changes_data(wait.command)
-        self.weight = SPECULATIVE_WEIGHT + len(wait.call.keys)
+        self.weight = SPECULATIVE_WEIGHT + WEIGHT_PER_KEY * len(wait.call.keys)
         self.serves_waiter = wait.began_ms > 0
         self._wait = wait
         self._node = node

@@ -19,6 +19,7 @@ from redraft.commands.command import Command, Reply
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId
 from redraft.node.base.slot_map import shard_index_of
+from redraft.node.base.throttle import Throttle
 from redraft.node.replica.access.blocking import TOKEN_BITS
 from redraft.node.services import NodeServices
 from redraft.node.sessions.blocked import Blocked, WaitKind
@@ -29,6 +30,8 @@ from redraft.node.transactions.operation import Operation
 from redraft.node.transport.transaction_messages import TransactionMessage, Wake, Withdraw
 from redraft.resp.encoder import encode
 from redraft.resp.reply import NIL_ARRAY
+
+TRIES_PER_TICK = 32
 
 
 class CrossShardWaits:
@@ -45,6 +48,8 @@ class CrossShardWaits:
         self._submit = submit
         self._send = send
         self._waits: dict[int, Wait] = {}
+        self._by_session: dict[Session, Wait] = {}
+        self._tries = Throttle(node.scheduler, TRIES_PER_TICK)
 
     def add_shard(self, shard_ctx: ShardContext) -> None:
         """Follow a shard's leader changes."""
@@ -63,7 +68,8 @@ class CrossShardWaits:
         if not call.consumes:
             began_ms = 0  # XREAD needs no queue position, and its first try resolves `$`
         token = self._node.random.getrandbits(TOKEN_BITS) | 1
-        wait = self._waits[token] = Wait(session, session.database, command, argv, call, token, began_ms)
+        wait = Wait(session, session.database, command, argv, call, token, began_ms)
+        self._waits[token] = self._by_session[session] = wait
         blocked = Blocked(
             WaitKind.LEADER,
             on_timeout=partial(self._interrupt, wait, NIL_ARRAY),
@@ -79,15 +85,13 @@ class CrossShardWaits:
 
     def is_popping(self, session: Session) -> bool:
         """Whether a pop for a session is being committed, so that its wait can no longer be ended."""
-        return session.blocked is not None and any(
-            wait.session is session and wait.operation is not None and wait.operation.may_have_popped
-            for wait in self._waits.values()
-        )
+        wait = self._by_session.get(session)
+        return wait is not None and wait.operation is not None and wait.operation.may_have_popped
 
     def on_wake(self, message: Wake) -> None:
         """Try a command again, or have its stale placeholder removed."""
         if (wait := self._waits.get(message.token)) is not None:
-            self._try(wait)
+            self._try(wait, is_urgent=wait.call.consumes)  # a key is reserved for it
         elif (shard := shard_index_of(message.group)) < len(self._node.shards):
             self._withdraw(shard, message.token)
 
@@ -100,11 +104,14 @@ class CrossShardWaits:
             if wait.shards & shards or (wait.operation is not None and wait.operation.shards & shards):
                 self._try(wait)
 
-    def _try(self, wait: Wait) -> None:
+    def _try(self, wait: Wait, *, is_urgent: bool = False) -> None:
         wait.needs_retry = wait.operation is not None
         if wait.operation is None:
             wait.operation = TryOperation(wait, self._node.id, self._on_tried)
-            self._submit(wait.operation)
+            if is_urgent:
+                self._submit(wait.operation)
+            else:
+                self._tries.run(partial(self._submit, wait.operation))
 
     def _on_tried(self, wait: Wait, reply: Reply) -> None:
         wait.operation = None
@@ -113,7 +120,7 @@ class CrossShardWaits:
         elif wait.is_cancelled:
             self._finish(wait, wait.early_reply)
         elif wait.needs_retry:
-            self._try(wait)
+            self._try(wait, is_urgent=wait.call.consumes)
 
     def _interrupt(self, wait: Wait, reply: Reply) -> None:
         wait.is_interrupted = True
@@ -133,6 +140,7 @@ class CrossShardWaits:
             wait.timer.cancel()
             wait.timer = None
         if self._waits.pop(wait.token, None) is not None:
+            del self._by_session[wait.session]
             self._count(wait.command, reply)
             self._node.stats.recorder.record_speculated(wait.session, wait.command, wait.argv, wait.took_ns)
             self._registry.unblock(wait.session, reply)
