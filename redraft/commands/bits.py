@@ -19,10 +19,11 @@ from redraft.commands.table import command
 from redraft.common.integers import parse_int64
 from redraft.errors import CommandError
 from redraft.levels import REDIS_8
+from redraft.values.change_tracking import before_overwrite
 from redraft.values.paged.string import AnyString, PagedString, is_raw
 from redraft.values.value import StringValue
 
-SLICE_BYTES = 16 * 1024
+FIRST_SLICE_BYTES, SLICE_BYTES = 512, 16 * 1024
 
 BIT_OFFSET = "ERR bit offset is not an integer or out of range"
 _BIT_VALUE = "ERR bit is not an integer or out of range"
@@ -72,6 +73,7 @@ def setbit(context: Context, argv: list[bytes]) -> Any:
         return int(argv[3])
     buffer, has_grown = grown_buffer(context, argv[1], position + 1)
     old = buffer[position]
+    before_overwrite(buffer, position, position + 1)
     buffer[position] = old | mask if argv[3] == b"1" else old & ~mask
     if has_grown or buffer[position] != old:
         context.db.signal_change(argv[1])
@@ -109,10 +111,12 @@ def _bit_range(size: int, start: int, end: int, in_bits: bool) -> range:
 
 
 def _pieces(value: AnyString, bits: range) -> Iterator[tuple[int, bytes]]:
-    """The bytes that hold a range of bits, in slices, each with its position."""
-    stop = (bits.stop + 7) >> 3
-    for start in range(bits.start >> 3, stop, SLICE_BYTES):
-        yield start, bytes(value[start : min(start + SLICE_BYTES, stop)])
+    """The bytes that hold a range of bits, in slices, each with its position. The first is short, since a search often
+    ends there."""
+    start, stop, length = bits.start >> 3, (bits.stop + 7) >> 3, FIRST_SLICE_BYTES
+    while start < stop:
+        yield start, bytes(value[start : min(start + length, stop)])
+        start, length = start + length, SLICE_BYTES
 
 
 def _edges(value: AnyString, bits: range) -> tuple[int, int]:

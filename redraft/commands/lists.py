@@ -270,7 +270,7 @@ def lrem(context: Context, argv: list[bytes]) -> Any:
     if count < -INT64_MAX and context.follows_redis_8():
         raise CommandError(_NOT_NEGATABLE)
     held = context.collection(argv[1], List)
-    if held is None or held.position(argv[3]) < 0:
+    if held is None or not held.has(argv[3], left=count >= 0):
         return 0
     context.db.begin_change(argv[1], held)
     removed = held.remove(argv[3], abs(count) or held.size, left=count >= 0)

@@ -18,6 +18,7 @@ from redraft.errors import CommandError
 from redraft.levels import REDIS_8
 from redraft.resp.budget import collect
 from redraft.resp.reply import OK
+from redraft.values.change_tracking import before_overwrite
 from redraft.values.paged.string import AnyString, PagedString
 from redraft.values.value import StringValue
 
@@ -341,6 +342,7 @@ def setrange(context: Context, argv: list[bytes]) -> Any:
     buffer = mutable_buffer(context, key, value)
     if len(buffer) < offset:
         buffer.extend(bytes(offset - len(buffer)))
+    before_overwrite(buffer, offset, end)
     buffer[offset:end] = part
     return len(buffer)
 
@@ -357,7 +359,7 @@ def mutable_buffer(
     context: Context, key: bytes, value: AnyString, *, notify: bool = True
 ) -> bytearray | PagedString: ...
 def mutable_buffer(context: Context, key: bytes, value: AnyString, *, notify: bool = True) -> bytearray | PagedString:
-    """The key's string as a buffer for in-place modification."""
+    """The key's string as a buffer for in-place modification. Any change but an append needs `before_overwrite`."""
     if isinstance(value, bytearray):
         context.db.mutable(key, context.now_ms, notify=notify)
         return value

@@ -202,11 +202,14 @@ class KeyspaceUndoLog:
             keyspace.databases, keyspace.generations[:] = self._databases, self._generations
             keyspace.limit, keyspace._next_generation, keyspace._abandoned = self._layout
         for value, copy in self.originals.values():
-            if value is copy:
+            if value is copy and type(value) is not bytearray:
                 change_tracking.undo(value)
         for part in self._parts.values():
             part.undo()
-        self.originals.clear()
+        while self.originals:  # a string is counted at its current size until its key is restored
+            value, copy = self.originals.popitem()[1]
+            if value is copy and type(value) is bytearray:
+                change_tracking.undo(value)
         keyspace.thresholds, keyspace.ownership, keyspace.lazy_free = self._fields
         keyspace.library, keyspace.undo_log = self._library, None
         if self._saves_waiters or keyspace.observers:

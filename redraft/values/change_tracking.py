@@ -5,8 +5,8 @@ members takes tens of milliseconds, while recording one change takes a microseco
 temporarily switched to a subclass that records an undo action for each change, at no cost to normal execution. Undoing
 in reverse order also restores the member order, on which SPOP depends.
 
-A tracked list keeps its original blocks and copies them on write. A stream keeps its class, and works on forks of its
-containers.
+A tracked list keeps its original blocks and copies them on write. Other types keep their class: a stream works on forks
+of its containers, a JSON document records its own undo actions, and the writer of a string calls `before_overwrite`.
 
 Invariant: an object is tracked exactly while `_UNDO_LOGS` has an entry for it. Its copies, and values created during
 speculation, have no entry.
@@ -20,6 +20,7 @@ from typing import Any, cast
 from redraft.values.expiring_hash import ExpiringHash
 from redraft.values.field_times import Moves
 from redraft.values.hash import Hash
+from redraft.values.json.document import Document
 from redraft.values.list import List
 from redraft.values.members import Members
 from redraft.values.paged.hash import PagedHash
@@ -224,20 +225,28 @@ _CLASSES: dict[type, type[Trackable]] = {
 
 def maybe_track(value: AnyValue) -> bool:
     """Start tracking a value's changes if it is large and its type supports it. Returns whether it is tracked."""
-    tracked_class: type | None = _CLASSES.get(type(value))
-    if isinstance(value, Stream):
-        tracked_class = type(value)
-    elif tracked_class is None or len(value) < LARGE:
+    if isinstance(value, (Stream, Document)):
+        _UNDO_LOGS[id(value)] = [value.begin_tracking()]
+    elif len(value) < LARGE:
         return False
-    assert tracked_class is not None
-    _UNDO_LOGS[id(value)] = [cast(Trackable, value).begin_tracking()]
-    value.__class__ = tracked_class
-    return True
+    elif type(value) is bytearray:
+        _UNDO_LOGS[id(value)] = [partial(value.__delitem__, slice(len(value), None))]
+    elif (tracked_class := _CLASSES.get(type(value))) is not None:
+        _UNDO_LOGS[id(value)] = [cast(Trackable, value).begin_tracking()]
+        value.__class__ = tracked_class
+    return id(value) in _UNDO_LOGS
+
+
+def before_overwrite(buffer: Any, start: int, stop: int) -> None:
+    """Call this before existing bytes of a key's string change in place."""
+    if id(buffer) in _UNDO_LOGS:
+        old = buffer[start:stop]
+        _record(buffer, partial(buffer.__setitem__, slice(start, start + len(old)), old))
 
 
 def undo(value: AnyValue) -> None:
     """Roll back a tracked value and stop tracking it."""
-    if not isinstance(value, Stream):
+    if type(value) in _CLASSES.values():
         value.__class__ = type(value).__base__  # type: ignore[assignment]
     for each in reversed(_UNDO_LOGS.pop(id(value))):
         each()

@@ -1,6 +1,8 @@
 """A stream's consumer groups by name, with running totals, so that a command costs the same with any number of them.
 
-A group may be changed only after `changing` has returned it, and until that is called for another.
+A group may be changed only after `changing` has returned it, and until that is called for another or the index is used.
+
+
 
 Invariant (`check`): `_totals` is the sum over the groups that are not in `_uncounted`.
 """
@@ -8,12 +10,15 @@ Invariant (`check`): `_totals` is the sum over the groups that are not in `_unco
 from __future__ import annotations
 
 from collections.abc import ItemsView, Iterator, Mapping, MutableMapping, ValuesView
+from itertools import chain, filterfalse, islice
 from operator import add, sub
 from typing import NamedTuple
 
+from redraft.values.group_index import INDEXED_GROUP_BYTES, GroupIndex
 from redraft.values.overlay import overlay
 from redraft.values.sizes import string_bytes
 from redraft.values.stream_groups import Group
+from redraft.values.stream_node import MAX_ID
 
 TABLE_BYTES = 224
 """The memory of a table without the dict of its groups."""
@@ -33,7 +38,7 @@ _NOTHING = Totals()
 class GroupTable(MutableMapping[bytes, Group]):
     """Has the methods of a dict. Lookups are for reading."""
 
-    __slots__ = ("_groups", "_own", "_totals", "_uncounted", "unchecked")
+    __slots__ = ("_groups", "_index", "_original", "_own", "_totals", "_uncounted", "unchecked")
 
     def __init__(self, groups: Mapping[bytes, Group] | None = None) -> None:
         self._groups = dict(groups or {})
@@ -42,8 +47,10 @@ class GroupTable(MutableMapping[bytes, Group]):
         """The groups that may have changed since the last `totals`, the latest last."""
         self.unchecked = self._uncounted.copy()
         """The groups that may need another form. Only a paged stream removes names."""
-        self._own: set[bytes] | None = None
-        """In a fork, the groups that it does not share."""
+        self._index: GroupIndex | None = None
+        self._original: GroupTable | None = None
+        self._own: dict[bytes, None] | None = None
+        """In a fork, the names that differ from its `_original`."""
 
     def __len__(self) -> int:
         return len(self._groups)
@@ -66,8 +73,6 @@ class GroupTable(MutableMapping[bytes, Group]):
     def __setitem__(self, name: bytes, group: Group) -> None:
         self._uncount(name)
         self._groups[name] = group
-        if self._own is not None:
-            self._own.add(name)
 
     def __delitem__(self, name: bytes) -> None:
         self._uncount(name)
@@ -87,6 +92,33 @@ class GroupTable(MutableMapping[bytes, Group]):
         elif name in self._groups:
             self._totals = Totals(*map(sub, self._totals, self._measure(name)))
         self._uncounted[name] = self.unchecked[name] = None
+        if self._own is not None:
+            self._own[name] = None
+        elif self._index is not None:
+            self._index.stale[name] = None
+
+    def _indexed(self) -> GroupIndex:
+        """The current index; in a fork, that of the original."""
+        if self._original is not None:
+            return self._original._indexed()
+        index = self._index = self._index or GroupIndex(self._groups)
+        for name in index.stale:
+            index.update(name, self._groups.get(name))
+        index.stale = {}
+        return index
+
+    def _own_names(self) -> list[bytes]:
+        return [name for name in self._own or () if name in self._groups]
+
+    def read_by_all(self) -> int:
+        """The lowest id that any group has read up to."""
+        shared = filterfalse((self._own or ()).__contains__, self._indexed().by_last_id())
+        return min([self._groups[name].last_id for name in (*islice(shared, 1), *self._own_names())], default=MAX_ID)
+
+    def maybe_pending(self, low: int, high: int) -> Iterator[bytes]:
+        """At least those groups that have a pending entry between two ids. Any change invalidates the iterator."""
+        shared = filterfalse((self._own or ()).__contains__, self._indexed().overlapping(low, high))
+        return chain(self._own_names(), shared)
 
     def _measure(self, name: bytes) -> tuple[int, int, int]:
         group = self._groups[name]
@@ -108,13 +140,14 @@ class GroupTable(MutableMapping[bytes, Group]):
 
     def memory_bytes(self) -> int:
         """Memory usage, with all pages packed."""
-        return TABLE_BYTES + self._groups.__sizeof__() + self.totals().memory_bytes
+        index_bytes = 0 if self._index is None else INDEXED_GROUP_BYTES * len(self)
+        return TABLE_BYTES + index_bytes + self._groups.__sizeof__() + self.totals().memory_bytes
 
     def fork(self) -> GroupTable:
         """See `Group.fork`."""
         self._count_earlier()
         clone = GroupTable()
-        clone._groups, clone._own = overlay(self._groups), set()
+        clone._groups, clone._original, clone._own = overlay(self._groups), self, {}
         clone._totals, clone._uncounted = self._totals, self._uncounted.copy()
         return clone
 

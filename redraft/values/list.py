@@ -178,6 +178,10 @@ class List:
             passed += len(block)
         return -1
 
+    def has(self, element: bytes, *, left: bool) -> bool:
+        """Whether an equal element exists, searching from one end."""
+        return any(element in block for block in self._blocks_from(left=left))
+
     def _blocks_from(self, *, left: bool) -> Iterable[Sequence[bytes]]:
         return self.blocks if left else reversed(self.blocks)
 

@@ -123,7 +123,7 @@ class PendingEntries:
         """Ids and states, in order."""
         return chain.from_iterable(chunk.items() for chunk in self._chunks)
 
-    def irange(self, minimum: int, maximum: int) -> Iterator[int]:
+    def irange(self, minimum: int, maximum: int = MAX_ID) -> Iterator[int]:
         """Iterate over the ids from `minimum` to `maximum` inclusive. Any change invalidates the iterator."""
         for index in range(max(bisect_right(self._bounds, minimum) - 1, 0), len(self._chunks)):
             ids = self._chunks[index].ids

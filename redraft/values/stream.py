@@ -212,7 +212,7 @@ class Stream:
         self, max_length: int | None, min_id: int | None, limit: int, *, only_acked: bool
     ) -> Iterator[int]:
         """Like an exact `trim`, but yields the ids as it deletes them. It can skip those that groups refer to."""
-        last_id = self._read_by_all() if only_acked else MAX_ID
+        last_id = self.groups.read_by_all() if only_acked else MAX_ID
         deleted = index = 0
         while index < len(self.nodes):
             node, excess = self.nodes[index], self.size - (max_length or 0)
@@ -233,20 +233,17 @@ class Stream:
             if not is_whole:
                 break
 
-    def _read_by_all(self) -> int:
-        return min((group.last_id for group in self.groups.values()), default=MAX_ID)
-
     def unreferenced(self, ids: list[int]) -> list[int]:
         """Those of some ascending ids that every group has read and acknowledged."""
-        ids = ids[: bisect_right(ids, self._read_by_all())]
-        for group in self.groups.values():
-            if ids:
-                ids = sorted(set(ids).difference(group.pending.irange(ids[0], ids[-1])))
+        ids = ids[: bisect_right(ids, self.groups.read_by_all())]
+        for name in self.groups.maybe_pending(ids[0], ids[-1]) if ids else ():
+            if not (ids := sorted(set(ids).difference(self.groups[name].pending.irange(ids[0], ids[-1])))):
+                break
         return ids
 
     def delete_references(self, number: int) -> None:
         """Remove an id from the pending entries of all groups."""
-        for name in [name for name, group in self.groups.items() if number in group.pending]:
+        for name in [name for name in self.groups.maybe_pending(number, number) if number in self.groups[name].pending]:
             self.groups.changing(name).forget(number)
 
     def claimable(self, group: Group, delivered_by_ms: int) -> Iterator[Entry]:

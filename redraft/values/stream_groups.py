@@ -1,8 +1,8 @@
 """A stream's consumer group: its read position, consumers and pending entries.
 
 Redis keeps one radix tree of pending entries per group and one per consumer. Here the group holds the entries
-(`values.pending`) and each consumer has a sorted list of ids. Every entry names its consumer, so these lists are
-derived and are not stored on disk. Entries released by XNACK have the consumer None.
+(`values.pending`) and each consumer has a sorted list of ids in the same structure. Every entry names its consumer, so
+these lists are derived and are not stored on disk. Entries released by XNACK have the consumer None.
 
 Invariants (`check`): a consumer's list has exactly the ids of its entries; every entry's consumer exists. A consumer's
 name is held once, however many entries it has.
@@ -13,8 +13,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from sortedcontainers import SortedList
-
 from redraft.values.overlay import overlay
 from redraft.values.pending import Chunk, Pending, PendingEntries
 from redraft.values.sizes import NUMBER_BYTES, string_bytes, strings_bytes
@@ -23,12 +21,14 @@ BULK_REMOVAL_RATIO = 16
 """A consumer's pending entries are removed one by one if they are at most one in this many of the group's."""
 GROUP_BYTES = 440
 """The memory of a group without its tables."""
-OWNER_BYTES = 448
+OWNER_BYTES = 512
 """The memory of a consumer's list of ids without its slots."""
 NEVER = -1
 """The active time of a consumer that has not received an entry."""
 SEEN, POLLED, ACTIVE = range(3)
 """Indexes of `Group.times`."""
+_OWNED = Pending(None, 0, 0)
+"""The state of each id in a consumer's list."""
 _NACKED_ORDER = -(1 << 62)
 """Added to the order of released entries, so that they precede all others."""
 
@@ -60,7 +60,7 @@ class Group:
         """When each consumer was last assigned an entry, if that differs from `seen_ms`."""
         self.last_order = 0
         """The counter for `Pending.order`."""
-        self.owned: dict[bytes | None, SortedList[int]] = {}
+        self.owned: dict[bytes | None, PendingEntries] = {}
         """The ids of each consumer's pending entries. A consumer that never had one is not in it."""
         self._unshared: set[bytes | None] | None = None
         """After a copy, the consumers whose lists it does not have too."""
@@ -141,10 +141,10 @@ class Group:
         """All consumers, in order of their names."""
         return sorted(self.seen_ms)
 
-    def owned_by(self, consumer: bytes | None) -> SortedList[int]:
+    def owned_by(self, consumer: bytes | None) -> PendingEntries:
         """The ids of the consumer's pending entries. Read-only."""
         found = self.owned.get(consumer)
-        return SortedList() if found is None else found
+        return PendingEntries() if found is None else found
 
     def owned_counts(self) -> dict[bytes, int]:
         """The number of pending entries of each consumer that has any."""
@@ -179,13 +179,13 @@ class Group:
         if old is not None:
             if old.consumer == pending.consumer:
                 return
-            self._own(old.consumer).remove(number)
-        self._own(pending.consumer).add(number)
+            self._own(old.consumer).pop(number)
+        self._own(pending.consumer).put(number, _OWNED)
 
-    def _own(self, consumer: bytes | None) -> SortedList[int]:
+    def _own(self, consumer: bytes | None) -> PendingEntries:
         owned = self.owned.get(consumer)
         if owned is None or (self._unshared is not None and consumer not in self._unshared):
-            owned = self.owned[consumer] = SortedList(owned)
+            owned = self.owned[consumer] = PendingEntries() if owned is None else owned.copy()
             if self._unshared is not None:
                 self._unshared.add(consumer)
         return owned
@@ -208,7 +208,7 @@ class Group:
         old = self.pending.pop(number)
         if old is None:
             return False
-        self._own(old.consumer).remove(number)
+        self._own(old.consumer).pop(number)
         return True
 
     # Copies.

@@ -1,10 +1,13 @@
 """Compare expensive commands on large collections with Redis.
 
-Both servers hold the same collections of 200,000 members. One client repeats each command for --seconds. Reports server
-CPU time per command, which barely depends on machine load, and the maximum PING latency of another client, which does.
-To isolate the command's cost, redraft runs with `appendfsync no` and Redis without persistence.
+Both servers hold the same collections of 200,000 members. One client repeats each command for --seconds; one that
+consumes its value runs once, on a fresh copy. Reports server CPU time per command, which barely depends on machine
+load, and the maximum PING latency of another client, which does. The ten highest ratios come last. To isolate the
+command's cost, redraft runs with `appendfsync no` and is flushed before each case, and Redis runs without persistence.
+Redis 8 is used if `tools/install-servers` has installed it.
 
     tools/bench heavy
+    tools/bench heavy --members 1000000 --most 30
     tools/bench heavy --only sort,geo --seconds 2 --json heavy.json
 """
 
@@ -12,7 +15,6 @@ from __future__ import annotations
 
 import multiprocessing
 import random
-import shutil
 import signal
 import sys
 import time
@@ -29,10 +31,14 @@ from benchmarks.common import (
     write_json,
 )
 from support.processes import Connection, RedisServer, ReplyError, Server
+from support.releases import find_server
 
 PROBE_PAUSE_SECONDS = 0.0005
-MIN_RUNS = 3
+IDLE_SECONDS, IDLE_SHARE = 0.1, 0.05
+WORST_CASES = 10
+TIMEOUT_SECONDS = 600
 REDRAFT, REDIS = "redraft", "redis"
+MADE = b"made"
 
 
 class Case(NamedTuple):
@@ -40,6 +46,8 @@ class Case(NamedTuple):
 
     name: str
     words: list[bytes]
+    copied: bytes = b""
+    """The key whose copy the command consumes."""
 
 
 def data(members: int) -> list[list[bytes]]:
@@ -57,6 +65,10 @@ def data(members: int) -> list[list[bytes]]:
     add(b"SADD", b"ints", items=[b"%d" % number for number in range(members)])
     add(b"RPUSH", b"l", items=[b"%d" % rng.randrange(members) for _ in range(members)])
     add(b"HSET", b"h", items=[word for each in numbers for word in (each, b"value")], step=2)
+    add(b"HSET", b"ttls", items=[word for each in numbers for word in (each, b"value")], step=2)
+    for first in range(0, members, 1000):
+        some = numbers[first : first + 1000]
+        commands.append([b"HEXPIRE", b"ttls", b"%d" % (90_000 + first), b"FIELDS", b"%d" % len(some), *some])
     scores = [b"%.3f" % (rng.random() * members) for _ in numbers]
     add(b"ZADD", b"z1", items=[word for pair in zip(scores, numbers, strict=True) for word in pair], step=2)
     scores = [b"%d" % rng.randrange(members) for _ in numbers]
@@ -68,6 +80,10 @@ def data(members: int) -> list[list[bytes]]:
         commands.append([b"MSET", *(w for n in range(first, first + 1000) for w in (b"key:%d" % n, b"%d" % (n % 977)))])
     for each in range(members):
         commands.append([b"XADD", b"x", b"%d-1" % (each + 1), b"field", b"value"])
+    commands.append([b"XGROUP", b"CREATE", b"x", b"unread", b"0"])
+    commands.append([b"XGROUP", b"CREATE", b"x", b"g", b"0"])
+    for _ in range(0, members, 1000):
+        commands.append([b"XREADGROUP", b"GROUP", b"g", b"c", b"COUNT", b"1000", b"STREAMS", b"x", b">"])
     for name in (b"bits1", b"bits2"):
         commands.append([b"SET", name, rng.randbytes(4 << 20)])
     for name in (b"hll1", b"hll2", b"hll3"):
@@ -80,6 +96,7 @@ def data(members: int) -> list[list[bytes]]:
 def cases(members: int) -> list[Case]:
     """Return the commands to benchmark."""
     half = b"%d" % (members // 2)
+    some = [b"member:%d" % number for number in random.Random(2).sample(range(members), min(members, 1000))]
     listed = """
         geo-count GEORADIUS geo 10 45 200 km COUNT 10
         geo-any GEOSEARCH geo FROMLONLAT 10 45 BYRADIUS 200 km COUNT 10 ANY
@@ -138,18 +155,52 @@ def cases(members: int) -> list[Case]:
         dump-zset DUMP z1
         copy COPY z1 d REPLACE
         getrange GETRANGE bits1 0 -1
+        hget HGET h member:777
+        hmget HMGET h SOME
+        httl HTTL ttls FIELDS 1000 SOME
+        hvals HVALS h
+        hscan HSCAN h 0 COUNT 1000
+        sscan SSCAN s1 0 COUNT 1000
+        zscan ZSCAN z1 0 COUNT 1000
+        zmscore ZMSCORE z1 SOME
+        zunion ZUNION 2 z1 z2
+        zinter ZINTER 2 z1 z2
+        xpending XPENDING x g - + HALF
+        xinfo XINFO STREAM x
+        dump-hash DUMP h
+        dump-list DUMP l
+        dump-stream DUMP x
+        hdel HDEL copy:h SOME
+        hdel-ttls HDEL copy:ttls SOME
+        hexpire HEXPIRE copy:ttls 80000 FIELDS 1000 SOME
+        srem SREM copy:s1 SOME
+        spop SPOP copy:s1 HALF
+        zrem ZREM copy:z1 SOME
+        zpopmin ZPOPMIN copy:z1 HALF
+        zremrangebyscore ZREMRANGEBYSCORE copy:z1 -inf HALF
+        zremrangebylex ZREMRANGEBYLEX copy:lex - [member:5
+        lpop LPOP copy:l HALF
+        lrem LREM copy:l 0 777
+        ltrim LTRIM copy:l HALF -1
+        xtrim XTRIM copy:x MAXLEN HALF
+        xtrim-delref XTRIM copy:x MAXLEN HALF DELREF
+        xreadgroup XREADGROUP GROUP unread c COUNT HALF STREAMS copy:x >
+        xautoclaim XAUTOCLAIM copy:x g d 0 0 COUNT HALF JUSTID
+        xgroup-delconsumer XGROUP DELCONSUMER copy:x g c
+        del DEL copy:z1
     """
     numbers = [b"%d" % number for number in range(members)]
     found = []
     for line in listed.strip().splitlines():
         name, *words = line.split()
-        special = {"HALF": half, "d": b"made:" + name.encode()}
-        argv = [special.get(word, word.encode()) for word in words]
-        found.append(Case(name, argv))
+        copied = next((word.removeprefix("copy:") for word in words if word.startswith("copy:")), "")
+        special = {"HALF": [half], "SOME": some, "d": [MADE], f"copy:{copied}": [MADE]}
+        argv = [each for word in words for each in special.get(word, [word.encode()])]
+        found.append(Case(name, argv, copied.encode()))
     found += [
-        Case("sadd-many", [b"SADD", b"made", *numbers]),
-        Case("zadd-many", [b"ZADD", b"zmade", *(word for each in numbers for word in (each, each))]),
-        Case("hset-many", [b"HSET", b"hmade", *(word for each in numbers for word in (each, b"v"))]),
+        Case("sadd-many", [b"SADD", MADE, *numbers]),
+        Case("zadd-many", [b"ZADD", MADE, *(word for each in numbers for word in (each, each))]),
+        Case("hset-many", [b"HSET", MADE, *(word for each in numbers for word in (each, b"v"))]),
         Case("mset-many", [b"MSET", *(word for each in numbers for word in (b"key:" + each, b"7"))]),
         Case("mget-many", [b"MGET", *(b"key:" + each for each in numbers)]),
     ]
@@ -159,7 +210,7 @@ def cases(members: int) -> list[Case]:
 def probe(port: int, pipe: Pipe) -> None:
     """PING periodically until signalled on `pipe`, then send back the maximum latency in nanoseconds."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    client, longest = Connection(port), 0
+    client, longest = Connection(port, timeout=TIMEOUT_SECONDS), 0
     client(b"PING")
     pipe.send(0)
     while not longest or not pipe.poll(PROBE_PAUSE_SECONDS):  # at least one sample
@@ -178,19 +229,36 @@ class Result(NamedTuple):
     """Maximum PING latency of another client."""
 
 
-def measure(case: Case, port: int, pid: int, seconds: float) -> Result:
-    """Repeat a command for `seconds` and return its cost."""
-    client = Connection(port)
-    reply = client(*case.words)
-    if isinstance(reply, ReplyError):
+def call(client: Connection, case: Case) -> None:
+    """Run a case's command, which must succeed."""
+    if isinstance(reply := client(*case.words), ReplyError):
         sys.exit(f"tools/bench heavy: {case.name} failed: {reply}")
+
+
+def wait_idle(pid: int) -> None:
+    """Wait until a server has finished its background work, such as compactions."""
+    before = -1.0
+    while (used := cpu_seconds(pid)) - before > IDLE_SHARE * IDLE_SECONDS:
+        before = used
+        time.sleep(IDLE_SECONDS)
+
+
+def measure(case: Case, port: int, pid: int, seconds: float, *, flushes: bool) -> Result:
+    """Repeat a command for `seconds` and return its cost."""
+    client = Connection(port, timeout=TIMEOUT_SECONDS)
+    client(b"DEL", MADE)
+    if case.copied:
+        client(b"COPY", case.copied, MADE)
+    if flushes:
+        client(b"SAVE")
+    wait_idle(pid)
     here, there = multiprocessing.Pipe()
     other = multiprocessing.Process(target=probe, args=(port, there), daemon=True)
     other.start()
     here.recv()
     began, used, runs = time.monotonic(), cpu_seconds(pid), 0
-    while runs < MIN_RUNS or time.monotonic() - began < seconds:
-        client(*case.words)
+    while not runs or (not case.copied and time.monotonic() - began < seconds):
+        call(client, case)
         runs += 1
     used = cpu_seconds(pid) - used
     here.send(None)
@@ -202,7 +270,7 @@ def measure(case: Case, port: int, pid: int, seconds: float) -> Result:
 
 def load(port: int, members: int) -> None:
     """Load the data set into a server."""
-    client = Connection(port)
+    client = Connection(port, timeout=TIMEOUT_SECONDS)
     waiting = 0
     for words in data(members):
         client.send(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words))
@@ -226,7 +294,7 @@ def main(argv: list[str]) -> None:
     add("--most", type=float, default=0, help="fail if any CPU ratio to Redis exceeds this value")
     add_json_option(parser)
     options = parser.parse_args(argv)
-    if shutil.which("redis-server") is None:
+    if (program := find_server("redis8") or find_server("redis7")) is None:
         sys.exit("redis-server is required for the comparison; install it (Debian: redis-server)")
     exit_on_signals()
     wanted = tuple(options.only.split(","))
@@ -236,23 +304,23 @@ def main(argv: list[str]) -> None:
         base = Path(directory)
         servers = {
             REDRAFT: Server(base / REDRAFT, "--appendfsync", "no").wait_ready(),
-            REDIS: RedisServer(base / REDIS),
+            REDIS: RedisServer(base / REDIS, program=program),
         }
         try:
             for server in servers.values():
                 load(server.port, options.members)
-            print(f"{'':16}{'Redis':>12}{'redraft':>12}{'':>9}   max PING ms (Redis, redraft)")
+            print(f"{'':20}{'Redis':>12}{'redraft':>12}{'':>9}   max PING ms (Redis, redraft)")
             for case in cases(options.members):
                 if not case.name.startswith(wanted):
                     continue
                 results = {
-                    name: measure(case, server.port, server.process.pid, options.seconds)
+                    name: measure(case, server.port, server.process.pid, options.seconds, flushes=name == REDRAFT)
                     for name, server in servers.items()
                 }
                 ours, theirs = results[REDRAFT], results[REDIS]
                 ratio = ours.cpu_us / theirs.cpu_us
                 print(
-                    f"{case.name:16}{theirs.cpu_us:10.0f} µs{ours.cpu_us:10.0f} µs{ratio:7.1f} ×"
+                    f"{case.name:20}{theirs.cpu_us:10.0f} µs{ours.cpu_us:10.0f} µs{ratio:7.1f} ×"
                     f"{theirs.others_ms:10.1f} {ours.others_ms:10.1f}",
                     flush=True,
                 )
@@ -264,6 +332,8 @@ def main(argv: list[str]) -> None:
         finally:
             for server in servers.values():
                 server.stop()
+    worst = sorted(found, key=lambda name: -found[name]["ratio"])[:WORST_CASES]
+    print("\nHighest ratios:", ", ".join(f"{name} {found[name]['ratio']:.1f}" for name in worst))
     write_json(options.json, found)
     if above:
         sys.exit(f"above {options.most:g} ×: {', '.join(above)}")

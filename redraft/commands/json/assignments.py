@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from functools import partial
 
@@ -95,6 +96,8 @@ def mset(context: Context, argv: list[bytes]) -> Reply:
     if len(argv) % 3 != 1:
         raise errors.wrong_arity("json.mset")
     changed: dict[bytes, Document] = {}
+    in_place: dict[bytes, list[Edit]] = {}
+    repeats = Counter(argv[1::3])
     for key, path, value in zip(argv[1::3], argv[2::3], map(text.parse, argv[3::3]), strict=True):
         if not _exists(context, key) and key not in changed and path not in ROOTS:
             raise CommandError(NOT_AT_ROOT)
@@ -103,14 +106,21 @@ def mset(context: Context, argv: list[bytes]) -> Reply:
             continue
         if (document := changed.get(key)) is None:
             root_of(context, key, stored := require_document(context, key))
-            document = stored.copy()
+            document = stored.copy() if repeats[key] > 1 else stored
         edits = distinct(Put(each, value) for each in _targets(document.root(), document.text_bytes, parse_path(path)))
         if edits:
             document.admit(edits)
-            document.apply(edits)
             changed[key] = document
+            if repeats[key] > 1:
+                document.apply(edits)
+            else:
+                in_place[key] = edits
     for key, document in changed.items():
-        _store(context, key, document)
+        if key in in_place:
+            context.db.begin_change(key, document)
+            document.apply(in_place[key])
+        else:
+            _store(context, key, document)
     return OK
 
 

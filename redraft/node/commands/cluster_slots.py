@@ -6,7 +6,7 @@ reported by `cluster.py`.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Mapping
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -125,11 +125,17 @@ def _slot_stats(node: Node, first: int, last: int) -> Generator[None, None, list
         shard = node.shards[shard_index].shard
         while shard.keyspace.databases[0].count_slots(COUNTED_KEYS):
             yield
-        for slot, count in shard.keyspace.databases[0].count_by_slot().items():
-            if first <= slot <= last and owners[slot] == shard_index:
+        for slot, count in _within(shard.keyspace.databases[0].count_by_slot(), first, last):
+            if owners[slot] == shard_index:
                 found[slot - first][0] = count
         yield
-        for slot, usage in shard.executor.slots.by_slot.items() if shard.executor.slots is not None else ():
-            if first <= slot <= last and owners[slot] == shard_index:
+        for slot, usage in () if shard.executor.slots is None else _within(shard.executor.slots.by_slot, first, last):
+            if owners[slot] == shard_index:
                 found[slot - first][1:] = usage.nanoseconds // 1000, usage.bytes_in, usage.bytes_out
     return found
+
+
+def _within(by_slot: Mapping[int, Any], first: int, last: int) -> list[tuple[int, Any]]:
+    """The items for a range of slots, visiting the range or the items, whichever has fewer."""
+    slots = range(first, last + 1) if last - first < len(by_slot) else by_slot
+    return [(slot, by_slot[slot]) for slot in slots if first <= slot <= last and slot in by_slot]

@@ -9,6 +9,7 @@ Invariant: `text_bytes` is the length of the canonical text, so that the size li
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from itertools import chain, groupby, islice, pairwise
 from typing import Any, ClassVar, NamedTuple, Self, TypeAlias
 
@@ -17,7 +18,7 @@ from redraft.values import codec
 from redraft.values.json import text
 from redraft.values.json.text import CONTAINERS, Json, Parsed, decode, encode, tree_bytes
 from redraft.values.sizes import allocated, string_bytes
-from redraft.values.value import Payload
+from redraft.values.value import Payload, Undo
 
 SMALL_BYTES = 8192
 """Up to this size, decoding costs about as much as a command's other work."""
@@ -69,7 +70,7 @@ Edit: TypeAlias = Put | Remove | Splice | Keep
 class Document:
     """A JSON value with at most `text.MAX_DOCUMENT_BYTES` and `text.MAX_DEPTH`."""
 
-    __slots__ = ("_owned", "_text", "_tree", "_tree_bytes", "counted_bytes", "text_bytes")
+    __slots__ = ("_owned", "_text", "_tree", "_tree_bytes", "_undo_log", "counted_bytes", "text_bytes")
     type_name: ClassVar[bytes] = b"ReJSON-RL"
     tag: ClassVar[int] = codec.TAG_JSON
 
@@ -80,6 +81,7 @@ class Document:
         self._tree_bytes = 0
         self._owned: set[int] | None = None
         """The ids of the containers that no copy shares; None if there was no copy."""
+        self._undo_log: list[Undo] | None = None
         self.counted_bytes = 0
 
     def __len__(self) -> int:
@@ -167,12 +169,20 @@ class Document:
         entries = b",".join([_entry(parent, key, encode(parent[key])) for key in keys])
         self._account(b"", entries + b"," * (len(parent) > len(keys)))
         if type(parent) is dict:
+            if self._undo_log is not None:  # a dict cannot put a member back in its place
+                self._undo_log += partial(parent.update, parent.copy()), parent.clear
             for key in keys:
                 del parent[key]
         else:  # each `del` would move the rest of the array
             keys.sort()
             kept = chain.from_iterable(parent[before + 1 : after] for before, after in pairwise(keys))
-            parent[keys[0] : keys[-1] + 1] = list(kept)
+            self._replace(parent, keys[0], keys[-1] + 1, list(kept))
+
+    def _replace(self, array: list[Json], start: int, stop: int, elements: list[Json]) -> None:
+        if self._undo_log is not None:
+            first = min(start, len(array))
+            self._undo_log.append(partial(array.__setitem__, slice(first, first + len(elements)), array[start:stop]))
+        array[start:stop] = elements
 
     def _account(self, added: bytes, removed: bytes) -> None:
         self.text_bytes += len(added) - len(removed)
@@ -180,7 +190,7 @@ class Document:
 
     def _splice(self, array: list[Json], start: int, stop: int, new: bytes = b"[]") -> None:
         was_empty, old = not array, encode(array[start:stop])
-        array[start:stop] = decode(new)
+        self._replace(array, start, stop, decode(new))
         added, removed = (b"" if each == b"[]" else each[1:-1] + b"," for each in (new, old))
         self._account(added + b"," * (not array), removed + b"," * was_empty)  # the last element has no comma
 
@@ -189,7 +199,10 @@ class Document:
             self._tree, self.text_bytes, self._tree_bytes, self._owned = decode(new), len(new), tree_bytes(new), None
             return
         parent, key = self._own(location[:-1]), location[-1]
-        if type(parent) is dict and key not in parent:
+        is_new = type(parent) is dict and key not in parent
+        if self._undo_log is not None:
+            self._undo_log.append(partial(parent.pop, key) if is_new else partial(parent.__setitem__, key, parent[key]))
+        if is_new:
             self._account(_entry(parent, key, new) + b"," * bool(parent), b"")
         else:
             self._account(new, encode(parent[key]))
@@ -218,6 +231,19 @@ class Document:
         return clone
 
     freeze = copy
+
+    def begin_tracking(self) -> Undo:
+        """Record how to undo each change to a container, and return a function that undoes them all."""
+        saved = self._text, self._tree, self._tree_bytes, self.text_bytes, self._owned
+        undo_log = self._undo_log = list[Undo]()
+
+        def restore() -> None:
+            for each in reversed(undo_log):
+                each()
+            self._text, self._tree, self._tree_bytes, self.text_bytes, self._owned = saved
+            self._undo_log = None
+
+        return restore
 
     def pieces(self) -> Iterator[bytes]:
         """See `Frozen`."""

@@ -66,7 +66,7 @@ def _ids(tree: SortedTree[bytes], prefix: bytes, minimum: int, maximum: int) -> 
 
 
 class OwnedIds:
-    """The ids of one consumer's pending entries, with the methods of a `SortedList` that commands use."""
+    """The ids of one consumer's pending entries, with the methods of `PendingEntries` that commands use."""
 
     __slots__ = ("_prefix", "_tree")
 

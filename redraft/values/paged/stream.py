@@ -159,7 +159,7 @@ class PagedStream(Paged, Stream):
 
     def count_partly_acked(self, max_length: int | None, min_id: int | None, limit: int) -> int:
         """An upper bound on the nodes that `trim_entries` would change and not empty, with `only_acked`."""
-        excess, last_id, count = min(self.size - (max_length or 0), limit or self.size), self._read_by_all(), 0
+        excess, last_id, count = min(self.size - (max_length or 0), limit or self.size), self.groups.read_by_all(), 0
         for node in self._tree:
             if excess <= 0 or node.first > last_id or (min_id is not None and node.first >= min_id):
                 break

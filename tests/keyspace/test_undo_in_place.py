@@ -1,0 +1,80 @@
+"""Streams, JSON documents and long strings are rolled back without a copy, also while a snapshot shares them."""
+
+from __future__ import annotations
+
+import json
+from random import Random
+
+import pytest
+
+from redraft.keyspace.undo_log import KeyspaceUndoLog
+from redraft.values import codec
+from redraft.values.stream import Stream
+from support.pages import BareShell, PagedShell
+from support.tries import tries
+
+DOCUMENT = json.dumps({"a": [*range(9)], "o": {f"m{each}": each for each in range(9)}, "pad": "x" * 9000}).replace(
+    " ", ""
+)
+WRITES = {
+    "stream": (
+        "XGROUP CREATE k g0 0 MKSTREAM",
+        "XADD k {step} f v | XADD k {step} f v | XADD k {step} f v | XGROUP CREATE k g{0} 0 | XGROUP DESTROY k g{0}"
+        " | XREADGROUP GROUP g{0} c{1} COUNT 9 STREAMS k > | XREADGROUP GROUP g{0} c{1} NOACK STREAMS k >"
+        " | XGROUP DELCONSUMER k g{0} c{1} | XCLAIM k g{0} c{1} 0 {old} | XGROUP SETID k g{0} {old} | XACK k g{0} {old}"
+        " | XDELEX k DELREF IDS 1 {old} | XACKDEL k g{0} ACKED IDS 1 {old} | XTRIM k MINID {old} ACKED"
+        " | XIDMPRECORD k p{0} i{1} {old} | COPY k other REPLACE",
+    ),
+    "document": (
+        f"JSON.SET k $ {DOCUMENT}",
+        "JSON.SET k $.o.m{0} {1} | JSON.DEL k $.o.m{0} | JSON.DEL k $.a[{0},{1}] | JSON.ARRINSERT k $.a 0 {0} {1}"
+        " | JSON.ARRAPPEND k $.a {0} {1} | JSON.ARRTRIM k $.a 1 9 | JSON.MSET k $.o.m{0} 1 k $.o.m{1} 2"
+        " | JSON.MSET k $.o.m{0} {1} | JSON.CLEAR k $.o | COPY k other REPLACE",
+    ),
+    "string": (
+        "SETRANGE k 300 x",
+        "APPEND k {0}{1} | SETRANGE k {step} {0}{1} | SETRANGE k 30{0} {0}{1} | SETBIT k {step}{0} 1"
+        " | BITFIELD k INCRBY u13 {step}{0} 7 | COPY k other REPLACE",
+    ),
+}
+
+
+def assert_references_are_found(stream: Stream, number: int) -> None:
+    groups = stream.groups.values()
+    is_free = all(number <= group.last_id and number not in group.pending for group in groups)
+    assert stream.unreferenced([number]) == [number] * is_free
+    holders = {name for name, group in stream.groups.items() if number in group.pending}
+    assert holders <= set(stream.groups.maybe_pending(number, number))
+
+
+@pytest.mark.parametrize("seed", range(tries(3)))
+@pytest.mark.parametrize("paged_value_bytes", [1, 1 << 30])
+@pytest.mark.parametrize("kind", WRITES)
+def test_a_rollback_leaves_no_trace(kind: str, paged_value_bytes: int, seed: int) -> None:
+    random, (first, templates) = Random(seed), WRITES[kind]
+    shell, untouched = PagedShell(paged_value_bytes=paged_value_bytes), BareShell()
+    for each in shell, untouched:
+        each(*first.split())
+
+    def draw(step: int) -> list[str]:
+        numbers = random.randrange(5), random.randrange(5)
+        return random.choice(templates.split(" | ")).format(*numbers, step=step, old=random.randint(1, step)).split()
+
+    snapshot, record = None, b""
+    for step in range(1, 900, 5):
+        if random.random() < 0.2:
+            assert snapshot is None or codec.encode(snapshot, None) == record
+            record = codec.encode(snapshot := shell.stored(b"k").copy(), None)
+        undo_log = KeyspaceUndoLog(shell.keyspace)
+        for later in range(random.randrange(5)):
+            shell(*draw(step + later))
+            if kind == "stream":
+                assert_references_are_found(shell.stored(b"k"), random.randint(1, step) << 64)
+        undo_log.undo()
+        for later in range(2):
+            words = draw(step + later)
+            shell.now_ms = untouched.now_ms = shell.now_ms + 30
+            assert shell(*words) == untouched(*words), words
+        shell.image.settle()
+        shell.keyspace.check()
+        assert shell.maybe_contents() == untouched.maybe_contents()
