@@ -73,3 +73,5 @@ class Blocked(msgspec.Struct, eq=False):
     """Cancelled when the wait ends."""
     is_abandoned: bool = False
     """Whether the client has stopped sending, so that the wait is being ended (`SessionRegistry.end_wait`)."""
+    is_queued: bool = False
+    """Whether the command has yet to start, so that the client is not reported as blocked."""

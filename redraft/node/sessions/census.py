@@ -135,7 +135,7 @@ def _traits_of(session: Session) -> list[Trait]:
 def _has_timeout(client: Session) -> bool:
     """Whether a client is blocked for a limited time. The timer of a wait for data may be at another node."""
     blocked, call = client.blocked, client.waiting_call
-    if blocked is None:
+    if blocked is None or blocked.is_queued:
         return False
     if blocked.on_timeout is not None and call is not None and call[0] is client.last_command and call[0].blocking:
         with suppress(CommandError):  # the leader has yet to reject the call

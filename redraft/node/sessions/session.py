@@ -435,7 +435,9 @@ class Session:
     def is_waiting(self) -> bool:
         """Whether the session is blocked on something other than a peer's response, a disk read or a key lock."""
         blocked = self.blocked
-        return blocked is not None and (not blocked.kind.is_transparent or blocked.on_timeout is not None)
+        if blocked is None or blocked.is_queued:
+            return False
+        return not blocked.kind.is_transparent or blocked.on_timeout is not None
 
     def segment_for(self, batch: Batch) -> Segment:
         """The segment at the end of the queue for replies that wait for `batch`, created if necessary."""

@@ -75,6 +75,7 @@ class CrossShardWaits:
             on_timeout=partial(self._interrupt, wait, NIL_ARRAY),
             on_error=partial(self._interrupt, wait, CommandError(errors.UNBLOCKED)),
             on_cancel=partial(self._finish, wait, NO_REPLY),
+            is_queued=True,
         )
         self._registry.block(session, blocked)
         if call.timeout_ms:
@@ -111,7 +112,13 @@ class CrossShardWaits:
             if is_urgent:
                 self._submit(wait.operation)
             else:
-                self._tries.run(partial(self._submit, wait.operation))
+                self._tries.run(partial(self._start_try, wait, wait.operation))
+
+    def _start_try(self, wait: Wait, operation: TryOperation) -> None:
+        if wait.token in self._waits and (blocked := wait.session.blocked) is not None and blocked.is_queued:
+            blocked.is_queued = False
+            self._registry.census.note(wait.session)
+        self._submit(operation)
 
     def _on_tried(self, wait: Wait, reply: Reply) -> None:
         wait.operation = None
