@@ -60,7 +60,8 @@ PREFIXES = {
         "REDRAFT FOUND or INVITE reached a port that several processes share.", "Use each process's own port."
     ),
     "TRYAGAIN": Explanation(
-        "A slow cross-shard operation kept losing its locks, a replica is corrupt, or DEBUG met a migration.",
+        "A slow cross-shard operation kept losing its locks, a waiting one's client closed its sending side, a "
+        "replica is corrupt, or DEBUG met a migration.",
         "Retry; shorten a slow script.",
     ),
     "UNBLOCKED": Explanation(

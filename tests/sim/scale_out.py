@@ -122,7 +122,7 @@ class Measurement:
             began_ns, is_measured = events.now_ns, self._is_in_window()
             self._unfinished += is_measured
             replies = yield operation()
-            require(not _has_error(replies), f"{self._workload}: a client got {replies}")
+            require(not has_error(replies), f"{self._workload}: a client got {replies}")
             if is_measured:
                 self._unfinished -= 1
                 latencies.append((events.now_ns - began_ns) / ROUND_TRIP_NS)
@@ -136,5 +136,6 @@ class Measurement:
         return self._start_ns <= self._cluster.events.now_ns < self._end_ns
 
 
-def _has_error(reply: Any) -> bool:
-    return any(map(_has_error, reply)) if isinstance(reply, list) else isinstance(reply, ReplyError)
+def has_error(reply: Any) -> bool:
+    """Whether a reply is or contains an error."""
+    return any(map(has_error, reply)) if isinstance(reply, list) else isinstance(reply, ReplyError)

@@ -11,6 +11,7 @@ from random import Random
 from sim.scripted_client import Command
 
 KEY_COUNT = 100_000
+ACCOUNT_COUNT = 200
 ZIPF_EXPONENT = 0.99
 SCRIPT = "local n = redis.call('INCR', KEYS[1]) return redis.call('INCRBY', KEYS[2], n % 10)"
 """The second write depends on the first. The remainder keeps popular counters from overflowing."""
@@ -46,6 +47,10 @@ def _zipf(random: Random, position: int) -> str:
     return f"key:{bisect(weights, random.random() * weights[-1])}"
 
 
+def _accounts(random: Random, position: int) -> str:
+    return f"account:{random.randrange(ACCOUNT_COUNT)}"
+
+
 def _hot(random: Random, position: int) -> str:
     return _unique(random, position) if position else "hot"
 
@@ -54,6 +59,7 @@ UNIQUE = "unique"
 DISTRIBUTIONS: dict[str, Callable[[Random, int], str]] = {
     UNIQUE: _unique,
     "uniform": _uniform,
+    "accounts": _accounts,
     "zipf": _zipf,
     "hot": _hot,
 }

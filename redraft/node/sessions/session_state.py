@@ -52,6 +52,8 @@ class ConnectionDetails(msgspec.Struct, eq=False):
     library_version: bytes = b""
     hello: Hello | None = None
     """The hello of a peer that has not authenticated yet."""
+    has_input_ended: bool = False
+    """Whether the client has closed the connection, or only its sending side."""
 
 
 class WatchState(msgspec.Struct, Generic[SessionT], eq=False):

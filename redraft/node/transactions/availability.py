@@ -30,6 +30,8 @@ class Placement(NamedTuple):
 
     leader: NodeId
     replicas: Hashable
+    is_redundant: bool = False
+    """Whether it has at least three replicas, and this node reaches them all."""
 
 
 @dataclass(slots=True)
@@ -71,7 +73,8 @@ class Availability:
         record = self._node.config.metadata.shards.get(GroupId(FIRST_SHARD_GROUP + shard))
         if record is None or record.leaving or shard >= len(self._node.shards):
             return Placement(NO_NODE, shard)
-        return Placement(self._node.shards[shard].shard.raft.leader_id, frozenset(record.replicas))
+        leader, replicas = self._node.shards[shard].shard.raft.leader_id, frozenset(record.replicas)
+        return Placement(leader, replicas, len(replicas) > 2 and all(map(self._messenger.reaches, replicas)))
 
     def is_routed(self, shard: int, slots: SlotRanges) -> bool:
         """Whether this node routes exactly these slots to a shard."""

@@ -39,6 +39,10 @@ class Operation(ABC):
         """Whether it continues with a push that had to wait for a blocked command."""
         self.contended: Hashable = None
         """What it has had to wait for. It is then batched apart from others, unless they all write one key."""
+        self.has_waited = False
+        """Whether other operations have had its keys, at this node or at a leader."""
+        self.is_pooled = False
+        """Whether it shares a transaction with all others that have waited (`commit.pools`)."""
         self.may_guess_shards = True
         """Whether to lock shards that only a prediction has led to."""
         self.obstacles: Hashable = None
@@ -73,6 +77,10 @@ class Operation(ABC):
         """Those since it arrived, or last submitted anything. `Coordinator.tick` bounds them."""
         self.reserved_ticks = 0
         """Those for which its attempts have waited for reserved keys, since it last submitted anything."""
+        self.abandoned_ticks = 0
+        """Those since its client stopped sending or disconnected."""
+        self.is_abandoned = False
+        """Whether it is to be dropped instead of started, because its client has left."""
         self.retries = 0
         self.failures: Failures | None = None
         """The attempts that lost a leader after they had submitted the current work."""
@@ -89,7 +97,13 @@ class Operation(ABC):
     @property
     def kind(self) -> Hashable:
         """Equal for operations that need the same kind of lock."""
-        return self.only_reads, self.keys.is_whole, self.serves_waiter, self.feeds_waiter, self.has_priority
+        is_whole = self.keys.is_whole
+        return self.only_reads, is_whole, self.serves_waiter, self.feeds_waiter, self.has_priority, self.is_pooled
+
+    @property
+    def may_be_pooled(self) -> bool:
+        """Whether it locks single keys, is not blocked, and has no special place in a lock queue."""
+        return self.obstacles is None and not (self.serves_waiter or self.feeds_waiter or self.keys.is_whole)
 
     @abstractmethod
     def plan(self, slot_map: SlotMap) -> None:

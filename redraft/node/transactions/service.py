@@ -127,7 +127,7 @@ class TransactionService:
     def _enqueue(self, operation: Operation) -> None:
         if operation in self.coordinator.prefetching:  # otherwise it has failed
             del self.coordinator.prefetching[operation]
-            self.coordinator.queue.append(operation)
+            self.coordinator.enqueue(operation)
         self._schedule()
         self._node.undispatched_writes = self._node.undispatched_writes or SOME_WRITES
 

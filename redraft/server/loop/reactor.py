@@ -462,7 +462,7 @@ class Reactor:
         """Handle EOF from a client. Pending replies are sent before closing, which clients such as `nc` rely on."""
         if not connection.ended:
             self._node.registry.end_wait(connection.session)
-            connection.ended = True
+            connection.ended = connection.session.details.has_input_ended = True
             if not self.writer.is_done(connection):
                 self.writer.watch(connection, connection.watching & ~_INPUT)
                 return

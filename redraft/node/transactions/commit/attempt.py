@@ -64,6 +64,7 @@ def batches_of(operations: list[Operation], placement_of: Callable[[int], Placem
 
     Operations of one kind share it if they depend on the same nodes: their shards have the same leaders and replicas.
     If they all write one key, the same replicas suffice: a failover that delays one of them delays the others anyway.
+    A pool spans all shards that would survive the failure of any one node.
     """
     if len(operations) < 2:
         return [operations] if operations else []
@@ -72,8 +73,8 @@ def batches_of(operations: list[Operation], placement_of: Callable[[int], Placem
     by_kind: dict[Hashable, dict[Operation, Hashable]] = {}
     for each in operations:
         used = frozenset(map(placements.__getitem__, shards[each]))
-        replicas = frozenset([placement.replicas for placement in used])
-        by_kind.setdefault((each.kind, each.obstacles, replicas), {})[each] = used, each.contended
+        replicas = frozenset([shard.replicas for shard in used if not (each.is_pooled and shard.is_redundant)])
+        by_kind.setdefault((each.kind, each.obstacles, replicas), {})[each] = each.is_pooled or (used, each.contended)
     return [batch for needs in by_kind.values() for batch in _divide(needs)]
 
 
@@ -114,6 +115,7 @@ class Attempt:
         self._env = env
         self.id = next(env.tickets.numbers)
         self.operations = operations
+        self.is_pool = operations[0].is_pooled
         self.weight = sum(map(_WEIGHT, operations))
         self.busy_ns = 0
         """The time that its steps have taken, without their waits."""
@@ -125,7 +127,7 @@ class Attempt:
         """Set once writes are submitted."""
         self._map_version = env.slot_map.version
         self._ticks = 0
-        """The ticks since it started, or submitted its commands."""
+        """The ticks since it started or submitted its commands, or since a pool got its locks."""
         self._reports: list[Waiting] = []
         self._partition: Partition
         self._done: dict[int, Done] = {}
@@ -135,6 +137,8 @@ class Attempt:
         """The log indexes of the shards whose replies were not recorded. A script's reply does not need them."""
         self.has_replied = False
         """Whether the operations were completed early."""
+        self.must_restart = False
+        """Whether to give up its locks and return its operations to the queue, unless it has all locks by then."""
         self._refusals: dict[int, str] = {}
         self._has_expired = self._has_submitted = self._publishes = False
         self._inquired: set[int] = set()
@@ -145,7 +149,13 @@ class Attempt:
     @property
     def is_stuck(self) -> bool:
         """Whether it is not expected to end soon."""
-        return self._env.messenger.is_late(self._ticks) or self.locks.is_blocked
+        is_queued = self.is_pool and not self.locks.has_all  # behind the pools of other nodes
+        return (self._env.messenger.is_late(self._ticks) and not is_queued) or self.locks.is_blocked
+
+    @property
+    def is_competing(self) -> bool:
+        """Whether a leader has reported that it waits for other transactions, which are making progress."""
+        return not self.locks.has_all and bool(self.locks.obstacles()) and not self.locks.is_blocked
 
     @property
     def must_poll(self) -> bool:
@@ -203,6 +213,8 @@ class Attempt:
         try:
             self.locks.want(set().union(*[each.shards for each in self.operations]))
             yield from self._wait(self.locks.acquire)
+            if self.is_pool:
+                self._ticks = 0
             self._on_locked()
             self._yield_to_waiters()
             execution = yield from self._speculation.run(self.operations)
@@ -254,6 +266,7 @@ class Attempt:
             operation.expired_attempts += self._has_expired and is_costly
             if self._has_expired and self.locks_keys:
                 operation.obstacles = operation  # retry alone, so as not to fail with another client's slow script
+                operation.is_pooled = False
             if operation.waited_ticks > self._env.messenger.max_wait_ticks:
                 operation.fail(NO_LEADER)
             elif operation.retries > MAX_RETRIES or not self._may_submit_again(operation):
@@ -281,6 +294,8 @@ class Attempt:
                 return
             while self._reports:
                 self._on_waiting(self._reports.pop())
+            if self.must_restart:
+                raise RestartError
             if self._ticks and locks.silent_shards() and any(each.is_contended for each in locks.claims.values()):
                 raise RestartError  # a stalled leader must not hold up other shards
             if self._ticks and locks.has_slow_addition():
@@ -291,20 +306,22 @@ class Attempt:
 
     def _on_waiting(self, report: Waiting) -> None:
         """Raise RestartError if some operations need not wait, or must not."""
-        shard, affected = shard_index_of(report.group), []
-        if shard in self.locks.grants:
+        if (shard := shard_index_of(report.group)) in self.locks.grants:
             return
-        for each in self.operations:
+        users = [each for each in self.operations if shard in each.shards or shard in each.watched]
+        affected = [each for each in users if shard in each.watched or each.keys.uses(report.keys)]
+        # A pause, or a large transaction in doubt, divides a batch only by its lowest blocked shard.
+        blocks_all = report.is_blocked and not report.is_reserved and len(affected) == len(users)
+        blocked = self.locks.blocked_shards()
+        for each in () if blocks_all and min(blocked, default=shard) < shard else affected:
+            obstacles: Hashable = shard, None if blocks_all else frozenset(each.keys.names() & report.keys)
             if shard in each.watched:
-                obstacles: Hashable = each  # only the leader knows its watched keys
-            elif shard in each.shards and each.keys.uses(report.keys):
-                obstacles = shard, frozenset(each.keys.names() & report.keys)
-            else:
-                continue
-            affected.append(each)
-            each.contended = None if report.is_blocked else obstacles
+                obstacles = each  # only the leader knows its watched keys
+            each.contended, each.has_waited = None if report.is_blocked else obstacles, not blocked
             if report.is_blocked:
-                each.obstacles = obstacles
+                each.obstacles, each.is_pooled = obstacles, each.is_pooled and blocks_all
+            elif not blocked and each.obstacles is not each:
+                each.obstacles = None
         self._check_batch()
         if report.refusal:
             for each in affected or self.operations:
@@ -315,7 +332,7 @@ class Attempt:
     def _stop_guessing(self) -> NoReturn:
         """Start again without the shards that only a prediction has added, since one of them is slow to answer."""
         for each in self.operations:
-            each.obstacles, each.may_guess_shards = each, False
+            each.obstacles, each.may_guess_shards, each.is_pooled = each, False, False
         raise RestartError
 
     def _check_batch(self) -> None:

@@ -1,6 +1,7 @@
 """Queues a node's cross-shard operations, and commits them in concurrent batches.
 
 An operation stays in the queue while a running attempt has its keys, so those on a hot key form the next batch.
+Under more contention they are pooled (`pools`).
 Below feature level 25 there is one attempt at a time, since the ledgers then remember only a node's last commit.
 """
 
@@ -8,15 +9,19 @@ from __future__ import annotations
 
 from collections.abc import Generator, Hashable
 from functools import partial
+from itertools import chain
+from operator import attrgetter
 
 from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
 from redraft.ids import NodeId
 from redraft.keyspace.key_set import KeySet
 from redraft.levels import KEY_LOCKS, PAUSE_REPORTS
+from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.transactions.commit.attempt import Attempt, batches_of
 from redraft.node.transactions.commit.environment import Environment
 from redraft.node.transactions.commit.local_reads import read_merged
 from redraft.node.transactions.commit.pacer import Pacer
+from redraft.node.transactions.commit.pools import Pools
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.prefetch import operation_keys
 from redraft.node.transport.transaction_messages import Done, Granted, LockReply, Vote
@@ -25,6 +30,8 @@ MAX_BATCH_WEIGHT = 4000
 """No more operations start together at this weight: a few time slices of work, or 4 MB."""
 FIRST_DELAY_NS, MAX_DELAY_NS = 4_000_000, 250_000_000
 """The delay of an operation doubles each time that a shard is not ready for it."""
+ABANDONED = "TRYAGAIN the client stopped sending while its command waited for locked keys"
+_IS_ABANDONED = attrgetter("is_abandoned")
 
 
 class Coordinator:
@@ -48,6 +55,18 @@ class Coordinator:
         """The keys of those operations and of the attempts, for which later operations wait."""
         self._obstacles: dict[Hashable, KeySet] = {}
         """By kind of operation, the keys for which a stuck attempt is waiting."""
+        self._pools = Pools()
+        self._may_overtake = True
+        """Whether an attempt without priority has started since an operation last went to the front of the queue."""
+
+    def enqueue(self, operation: Operation) -> None:
+        """Queue an operation. One with priority goes first, but not twice in a row."""
+        if operation.has_priority and self._may_overtake:
+            self._may_overtake = False
+            self.queue.insert(0, operation)
+            self.reconsider()
+        else:
+            self.queue.append(operation)
 
     def receive(self, message: LockReply | Vote) -> None:
         """Pass a participant's message to its attempt."""
@@ -95,7 +114,9 @@ class Coordinator:
                 except StopIteration as end:
                     del self._steps[number]
                     if not (attempt := self.attempts.pop(number)).has_replied:
-                        self.pacer.on_answered(len(attempt.operations) - len(end.value))
+                        self.pacer.on_answered(answered := len(attempt.operations) - len(end.value))
+                        if attempt.is_pool:
+                            self.pacer.expect(len(self.queue), answered)
                     if end.value:
                         self.queue[:0] = end.value
                         self._delay([each for each in end.value if each.is_delayed])
@@ -136,7 +157,7 @@ class Coordinator:
             self.queue += fresh
             self._examined = len(self.queue)
             return
-        ready = self._take_ready(fresh)
+        ready, pools = self._take_ready(fresh), []
         for batch in batches_of(ready, env.availability.placement_of) if locks_keys or not ready else [ready]:
             attempt = Attempt(env, batch, self.attempts, locks_keys=locks_keys)
             self.attempts[attempt.id], self._steps[attempt.id] = attempt, attempt.steps()
@@ -144,6 +165,11 @@ class Coordinator:
             self.pacer.running += len(batch)
             self.pacer.running_weight += attempt.weight
             self._taken.update(attempt.locks.keys)
+            self._may_overtake |= not batch[0].has_priority
+            if attempt.is_pool:
+                pools.append(attempt)
+        if pools:
+            self._pools.on_started(pools)
 
     def _without_disk(self, operations: list[Operation]) -> list[Operation]:
         """Return the operations that need no disk, and fail the others. A prepared write would keep its keys locked."""
@@ -160,9 +186,15 @@ class Coordinator:
         slot_map, outages = self._env.slot_map, self._env.availability.outages
         if not self._examined:
             self._find_taken()
+            if self.attempts or len(operations) > 1:
+                for attempt in self._pools.review(operations, self.attempts.values()):
+                    attempt.must_restart, self._runnable[attempt.id] = True, None
         ready, weight, position = [], 0, 0
         while position < len(operations) and weight < MAX_BATCH_WEIGHT:
             operation, position = operations[position], position + 1
+            if operation.is_abandoned:
+                self._drop(operation)
+                continue
             if operation.map_version != slot_map.version:
                 operation.map_version = slot_map.version
                 operation.plan(slot_map)
@@ -176,10 +208,12 @@ class Coordinator:
         return ready
 
     def _find_taken(self) -> None:
-        self._taken, self._obstacles = KeySet(), {}
+        self._taken, self._obstacles, self._pools.running = KeySet(), {}, set()
         for attempt in self.attempts.values():
             if not attempt.is_stuck:
                 self._taken.update(attempt.locks.keys)
+                if attempt.is_pool:
+                    self._pools.running.add(attempt.operations[0].kind)
             elif names := attempt.locks.obstacles():
                 self._obstacles.setdefault(attempt.operations[0].kind, KeySet()).writes.update(names)
 
@@ -190,11 +224,18 @@ class Coordinator:
             return any(keys.conflicts(each.locks.keys) for each in rivals)
         if operation.feeds_waiter:  # it goes first at the leader
             return False
+        if self._pools.hot and not operation.is_pooled:
+            self._pools.admit(operation)
         is_behind_stuck = self._obstacles and keys.conflicts(self._obstacles.get(operation.kind, KeySet()))
         if is_behind_stuck and not self._env.messenger.is_late(operation.queued_ticks):  # later ones overtake it
             return True
-        if must_wait := keys.conflicts(self._taken):
+        if operation.is_pooled:
+            must_wait = operation.kind in self._pools.running or self._taken.is_whole
+        else:
+            must_wait = keys.conflicts(self._taken)
+        if must_wait:
             self._taken.update(keys)
+            operation.has_waited = True
         return must_wait
 
     def tick(self) -> None:
@@ -204,6 +245,9 @@ class Coordinator:
         for operation in self.queue:
             operation.queued_ticks += 1
         self._limit_waits()
+        self._find_abandoned()
+        if self._pools.hot:
+            self._pools.tick(self._env.messenger.is_late)
         self._runnable = dict.fromkeys(self.attempts)
         self.reconsider()
         if errors := self._env.availability.tick({shard for each in self.queue for shard in each.shards}):
@@ -233,6 +277,23 @@ class Coordinator:
             for operation in overdue:
                 self.prefetching.pop(operation, None)
                 operation.fail(NO_LEADER)
+
+    def _find_abandoned(self) -> None:
+        """Mark the waiting operations of clients that have left. One that has only closed its sending side looks the
+        same, so they first get an election timeout or, unless they compete for keys, as long as a failover takes."""
+        settings = self._env.node.settings
+        for operation in chain(self.queue, *[each.operations for each in self.attempts.values()]):
+            if (session := operation.session).closed or session.details.has_input_ended:
+                operation.abandoned_ticks += 1
+                limit_ms = settings.election_timeout if operation.has_waited else HOLD_MS
+                operation.is_abandoned = operation.abandoned_ticks * settings.heartbeat_interval > limit_ms
+        for attempt in self.attempts.values():  # one with other operations keeps its place in the lock queues
+            attempt.must_restart |= all(map(_IS_ABANDONED, attempt.operations)) and not attempt.locks.has_all
+
+    def _drop(self, operation: Operation) -> None:
+        operation.fail(ABANDONED)
+        if not operation.session.closed:
+            self._env.node.registry.disconnect(operation.session)
 
     def fail_all(self) -> None:
         """Fail all operations, because the node is shutting down."""

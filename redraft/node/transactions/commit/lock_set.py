@@ -87,10 +87,11 @@ class LockSet:
         """The shards whose request failed or whose lock has ended unexpectedly."""
 
     def want(self, shards: set[int]) -> None:
-        """Request the locks in further shards."""
+        """Request the locks in further shards. Pools conflict in every shard, so they queue only at the lowest."""
         for shard, keys in keys_by_shard(self._env.slot_map, self.keys, sorted(shards - self._wanted.keys())).items():
             self._wanted[shard] = keys
-            self._request(shard, keys)
+            if not (self._operations[0].is_pooled and self.claims):
+                self._request(shard, keys)
 
     def extend(self, keys: KeySet, shards: set[int], *, keeps_time: bool) -> None:
         """Request those of these keys that are free. Waiting for the others could deadlock."""
@@ -150,9 +151,18 @@ class LockSet:
         return (claim.waiting is not None and claim.waiting.is_blocked) or self._messenger.is_late(claim.silent_ticks)
 
     @property
+    def has_all(self) -> bool:
+        """Whether no lock is missing, apart from extensions."""
+        return self._wanted.keys() <= self.grants.keys()
+
+    @property
     def is_blocked(self) -> bool:
         """Whether it waits for a lock that may not be granted soon."""
         return len(self.grants) < len(self._wanted) and any(map(self._is_blocked, self.claims.values()))
+
+    def blocked_shards(self) -> list[int]:
+        """The shards of those locks."""
+        return [shard for shard, claim in self.claims.items() if self._is_blocked(claim)]
 
     @property
     def is_excused(self) -> bool:

@@ -29,7 +29,7 @@ class Pacer:
         self._clock = clock
         self.running = self.running_weight = 0
         """The number and weight of the operations in attempts that are expected to end soon."""
-        self._answered = 0
+        self._answered = self._expected = 0
         self._timer: Timer | None = None
         self._is_due = False
 
@@ -37,6 +37,12 @@ class Pacer:
         """Record that operations have ended."""
         self._answered += count
         self._await_replies()
+
+    def expect(self, queued: int, answered: int) -> None:
+        """Have the next start wait briefly until most of the clients that were answered have joined the queue."""
+        if answered > FEW_OPERATIONS:
+            self._expected = max(self._expected, queued) + answered * 3 // 4
+            self._set_timer(MIN_DELAY_NS)
 
     def _on_replies_sent(self) -> None:
         if self._answered > FEW_OPERATIONS:
@@ -47,11 +53,13 @@ class Pacer:
         """Whether to start this many operations now."""
         if self._answered > FEW_OPERATIONS:
             return False
-        if self.running <= max(FEW_OPERATIONS, queued) or self._is_due:
+        if (self.running <= max(FEW_OPERATIONS, queued) and queued >= self._expected) or self._is_due:
             return True
-        delay_ns = min(max(MIN_DELAY_NS, DELAY_PER_WEIGHT_NS * self.running_weight), MAX_DELAY_NS)
-        self._timer = self._timer or self._timers.at(self._clock.monotonic_ns() + delay_ns, self._on_timeout)
+        self._set_timer(min(max(MIN_DELAY_NS, DELAY_PER_WEIGHT_NS * self.running_weight), MAX_DELAY_NS))
         return False
+
+    def _set_timer(self, delay_ns: int) -> None:
+        self._timer = self._timer or self._timers.at(self._clock.monotonic_ns() + delay_ns, self._on_timeout)
 
     def _on_timeout(self) -> None:
         self._timer, self._is_due = None, True
@@ -61,4 +69,4 @@ class Pacer:
         """Record that the queue has been served."""
         if self._timer is not None:
             self._timer.cancel()
-        self._timer, self._is_due = None, False
+        self._timer, self._is_due, self._expected = None, False, 0

@@ -1,0 +1,78 @@
+"""Makes batches grow with the queue when many operations compete for keys.
+
+Small transactions that conflict form chains across the coordinators, each holding some locks while it waits for others.
+So once too much is waiting, the operations that have waited are *pooled*. A pool is one attempt that locks the union of
+their keys. A node runs one pool of a kind at a time, and the next accumulates in its queue, outside the lock tables.
+Operations that have not waited, and do not use the keys of recent pools, are batched as usual.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable
+from itertools import chain
+
+from redraft.keyspace.key_set import KeySet
+from redraft.node.transactions.commit.attempt import Attempt
+from redraft.node.transactions.operation import Operation
+
+MIN_OPERATIONS, MIN_KEYS = 8, 48
+"""Pooling begins when this many operations wait, with this many keys in all. It ends at half of either."""
+HOT_KEYS_FACTOR = 8
+"""The keys of earlier pools are forgotten once they outnumber those of the latest by this factor."""
+
+
+def _size(keys: KeySet) -> int:
+    return len(keys.reads) + len(keys.writes)
+
+
+def _are_many(operations: list[Operation], share: float = 1) -> bool:
+    return (
+        len(operations) >= MIN_OPERATIONS * share and sum([_size(each.keys) for each in operations]) >= MIN_KEYS * share
+    )
+
+
+class Pools:
+    """Decides which of a coordinator's operations are pooled."""
+
+    def __init__(self) -> None:
+        self.running: set[Hashable] = set()
+        """The kinds that have an attempt which is not stuck."""
+        self.hot: dict[Hashable, KeySet] = {}
+        """By kind, the keys of the recent pools."""
+        self._idle_ticks: dict[Hashable, int] = {}
+
+    def review(self, queue: list[Operation], attempts: Iterable[Attempt]) -> list[Attempt]:
+        """Pool the waiting operations if they are many. Returns the attempts that must restart for that."""
+        competing = [each for each in attempts if each.is_competing]
+        operations = chain(queue, *[each.operations for each in competing])
+        if not _are_many(waiting := [each for each in operations if each.has_waited and each.may_be_pooled]):
+            return []
+        for operation in waiting:
+            operation.is_pooled = True
+        return [each for each in competing if not each.is_pool and any(op.is_pooled for op in each.operations)]
+
+    def admit(self, operation: Operation) -> None:
+        """Pool a queued operation if it uses a hot key."""
+        if operation.may_be_pooled and any(map(operation.keys.conflicts, self.hot.values())):
+            operation.is_pooled = True
+
+    def on_started(self, pools: list[Attempt]) -> None:
+        """Record the pools that start together. A kind has several only while some of its shards lack a replica."""
+        by_kind: dict[Hashable, list[Attempt]] = {}
+        for pool in pools:
+            by_kind.setdefault(pool.operations[0].kind, []).append(pool)
+        for kind, attempts in by_kind.items():
+            self.running.add(kind)
+            self._idle_ticks.pop(kind, None)
+            earlier, keys = self.hot.pop(kind, KeySet()), KeySet()
+            if _are_many([each for attempt in attempts for each in attempt.operations], 0.5):
+                for attempt in attempts:
+                    keys.update(attempt.locks.keys)
+                if _size(earlier) < HOT_KEYS_FACTOR * _size(keys):
+                    keys.update(earlier)
+                self.hot[kind] = keys
+
+    def tick(self, is_late: Callable[[int], bool]) -> None:
+        """Forget the hot keys of the kinds that have had no pool for an election timeout."""
+        self._idle_ticks = {kind: self._idle_ticks.get(kind, 0) + 1 for kind in self.hot if kind not in self.running}
+        self.hot = {kind: keys for kind, keys in self.hot.items() if not is_late(self._idle_ticks.get(kind, 0))}

@@ -1,0 +1,105 @@
+"""More clients on the same keys complete no fewer operations, at no higher cost, and hold up nobody else."""
+
+from __future__ import annotations
+
+import pytest
+
+from sim.contention import Crowd
+from sim.events import SECOND
+
+SATURATING = 30
+OTHER_KEYS = [("MSET", *[word for number in range(8) for word in (f"other:{number}", 1)])]
+
+
+def coordinators(crowd):
+    return [machine.node.transactions.coordinator for machine in crowd.cluster.up()]
+
+
+@pytest.mark.parametrize("distribution", ["accounts", "zipf", "hot"])
+@pytest.mark.parametrize("workload", ["MULTI of 2", "script of 2", "pipeline of 8"])
+def test_throughput_holds_and_work_per_operation_does_not_grow(workload, distribution):
+    crowd = Crowd(workload, distribution)
+    crowd.grow(SATURATING)
+    peak, first_calls = crowd.count()
+    for factor in (10, 30):
+        crowd.grow(factor * SATURATING)
+        per_second, calls = crowd.count()
+        assert per_second > 0.8 * peak
+        assert calls < first_calls
+        peak = max(peak, per_second)
+
+
+def test_pools_span_shards_with_different_replicas():
+    crowd = Crowd("MULTI of 2", "accounts", nodes=6, shards=12)
+    crowd.grow(SATURATING)
+    few = crowd.count()
+    crowd.grow(30 * SATURATING)
+    many = crowd.count()
+    assert many.per_second > 1.5 * few.per_second
+    assert many.calls_per_operation < few.calls_per_operation / 2
+
+
+@pytest.mark.parametrize("workload", ["MULTI of 2", "script of 2"])
+def test_other_keys_keep_their_latency_and_a_cut_takes_a_few_rounds(workload):
+    crowd = Crowd(workload, "accounts")
+    machine = crowd.cluster.machines[1]
+    idle = crowd.round_trips(machine, OTHER_KEYS)
+    crowd.grow(900)
+    for _ in range(3):
+        assert crowd.round_trips(machine, OTHER_KEYS) <= idle + 5  # no early reply, and the pacer's delay
+        assert crowd.round_trips(machine, [("INCR", "other:0")]) <= 3
+        assert (
+            crowd.round_trips(machine, [("REDRAFT", "CUT")]) <= 30
+        )  # a pool takes about seven, at each of three nodes
+        crowd.cluster.run(SECOND // 3)
+
+
+def test_repeated_cuts_do_not_starve_the_transfers():
+    crowd = Crowd("MULTI of 2", "accounts")
+    crowd.grow(300)
+    alone = crowd.count().per_second
+
+    def cut():
+        while True:
+            yield [("REDRAFT", "CUT")]
+
+    for _ in range(2):
+        crowd.start(crowd.cluster.machines[1], cut())
+    crowd.cluster.run(SECOND)
+    assert crowd.count().per_second > alone / 3
+
+
+def test_a_pause_does_not_multiply_the_attempts():
+    crowd = Crowd("MULTI of 2", "accounts")
+    crowd.grow(900)
+    before = crowd.count()
+    for machine in crowd.cluster.up():
+        crowd.round_trips(machine, [("CLIENT", "PAUSE", 3000, "WRITE")])
+    crowd.cluster.run(5 * SECOND // 2)
+    assert max(len(each.attempts) for each in coordinators(crowd)) < 40
+    crowd.cluster.run(4 * SECOND)
+    assert crowd.count().per_second > 0.8 * before.per_second
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_the_work_of_departed_clients_is_dropped(is_paused):
+    crowd = Crowd("script of 2", "accounts")
+    crowd.grow(300 if is_paused else 3000)
+    for machine in crowd.cluster.up() if is_paused else ():
+        crowd.round_trips(machine, [("CLIENT", "PAUSE", 60_000, "WRITE")])
+    assert sum(len(each.queue) for each in coordinators(crowd)) >= 1000 or is_paused
+    for client in crowd.clients:
+        client.disconnect()
+    crowd.cluster.run((8 if is_paused else 2) * SECOND)
+    assert not any(each.queue or each.attempts for each in coordinators(crowd))
+
+
+def test_pooling_ends_with_the_overload():
+    crowd = Crowd("MULTI of 2", "accounts")
+    crowd.grow(SATURATING)
+    before = crowd.count().per_second
+    crowd.grow(900)
+    for client in crowd.clients[SATURATING:]:
+        client.disconnect()
+    crowd.cluster.run(3 * SECOND)
+    assert crowd.count().per_second > 0.8 * before
