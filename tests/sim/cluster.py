@@ -106,6 +106,8 @@ class Cluster:
         self.long_scripts: LongScripts | None = None
         """Notified of each long script, in runs that have them."""
         self.cache_budgets: CacheBudgets | None = None
+        self.pools_eagerly = False
+        """Whether coordinators pool operations as soon as two wait, since runs have few clients."""
         """None in runs whose values all fit in memory."""
         self.on_frame: Callable[[NodeId, NodeId, bytes], None] | None = None
         """Called with the sender, receiver and bytes of each outgoing frame."""
@@ -251,6 +253,9 @@ class Cluster:
     def opened(self, machine: Machine) -> None:
         """Called when a process has loaded its data."""
         self.invariants.opened(machine)
+        if self.pools_eagerly:
+            pools = machine.node.transactions.coordinator.pools
+            pools.min_operations = pools.min_keys = 2
         if self.cache_budgets is not None:
             self.cache_budgets.draw_read_speed(machine)
 

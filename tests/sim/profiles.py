@@ -96,6 +96,7 @@ PROFILES: dict[str, dict[str, Any]] = {
         "transactions": True, "clients": 1, "round_interval_ns": SECOND, "commit_fault_interval_ns": 2 * SECOND,
         "migration_workloads": False, "timings": ((250, 1000),), "times_differ": False, "client_pause_ns": 4 * SECOND,
     },
+    "pools": {"pools_eagerly": True},
     "rare-rounds": {"round_interval_ns": 60 * SECOND, "burst_interval_ns": 20 * SECOND, "migration_workloads": False},
     "tight-races": {"round_interval_ns": 400 * MS, "round_pause_ns": 10 * MS},
     "lost-votes": {"commit_steps": ("Vote",), "commit_faults": ("freeze",)},

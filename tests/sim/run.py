@@ -188,6 +188,7 @@ class Run:
             rare_flushes=parameter("rare_flushes", random.choice((0.0, 0.0, 0.5))), small_pieces=random.random() < 0.4,
             shards=shards, copies=copies,
         )  # fmt: skip
+        self.cluster.pools_eagerly = parameter("pools_eagerly", Random(f"{seed}/pools").random() < 0.5)
         self.moves: list[
             ReplicaChaos
             | SlotChaos

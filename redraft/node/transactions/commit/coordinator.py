@@ -55,7 +55,7 @@ class Coordinator:
         """The keys of those operations and of the attempts, for which later operations wait."""
         self._obstacles: dict[Hashable, KeySet] = {}
         """By kind of operation, the keys for which a stuck attempt is waiting."""
-        self._pools = Pools()
+        self.pools = Pools()
         self._may_overtake = True
         """Whether an attempt without priority has started since an operation last went to the front of the queue."""
 
@@ -169,7 +169,7 @@ class Coordinator:
             if attempt.is_pool:
                 pools.append(attempt)
         if pools:
-            self._pools.on_started(pools)
+            self.pools.on_started(pools)
 
     def _without_disk(self, operations: list[Operation]) -> list[Operation]:
         """Return the operations that need no disk, and fail the others. A prepared write would keep its keys locked."""
@@ -187,7 +187,7 @@ class Coordinator:
         if not self._examined:
             self._find_taken()
             if self.attempts or len(operations) > 1:
-                for attempt in self._pools.review(operations, self.attempts.values()):
+                for attempt in self.pools.review(operations, self.attempts.values()):
                     attempt.must_restart, self._runnable[attempt.id] = True, None
         ready, weight, position = [], 0, 0
         while position < len(operations) and weight < MAX_BATCH_WEIGHT:
@@ -208,12 +208,12 @@ class Coordinator:
         return ready
 
     def _find_taken(self) -> None:
-        self._taken, self._obstacles, self._pools.running = KeySet(), {}, set()
+        self._taken, self._obstacles, self.pools.running = KeySet(), {}, set()
         for attempt in self.attempts.values():
             if not attempt.is_stuck:
                 self._taken.update(attempt.locks.keys)
                 if attempt.is_pool:
-                    self._pools.running.add(attempt.operations[0].kind)
+                    self.pools.running.add(attempt.operations[0].kind)
             elif names := attempt.locks.obstacles():
                 self._obstacles.setdefault(attempt.operations[0].kind, KeySet()).writes.update(names)
 
@@ -224,13 +224,13 @@ class Coordinator:
             return any(keys.conflicts(each.locks.keys) for each in rivals)
         if operation.feeds_waiter:  # it goes first at the leader
             return False
-        if self._pools.hot and not operation.is_pooled:
-            self._pools.admit(operation)
+        if self.pools.hot and not operation.is_pooled:
+            self.pools.admit(operation)
         is_behind_stuck = self._obstacles and keys.conflicts(self._obstacles.get(operation.kind, KeySet()))
         if is_behind_stuck and not self._env.messenger.is_late(operation.queued_ticks):  # later ones overtake it
             return True
         if operation.is_pooled:
-            must_wait = operation.kind in self._pools.running or self._taken.is_whole
+            must_wait = operation.kind in self.pools.running or self._taken.is_whole
         else:
             must_wait = keys.conflicts(self._taken)
         if must_wait:
@@ -246,8 +246,8 @@ class Coordinator:
             operation.queued_ticks += 1
         self._limit_waits()
         self._find_abandoned()
-        if self._pools.hot:
-            self._pools.tick(self._env.messenger.is_late)
+        if self.pools.hot:
+            self.pools.tick(self._env.messenger.is_late)
         self._runnable = dict.fromkeys(self.attempts)
         self.reconsider()
         if errors := self._env.availability.tick({shard for each in self.queue for shard in each.shards}):

@@ -25,16 +25,11 @@ def _size(keys: KeySet) -> int:
     return len(keys.reads) + len(keys.writes)
 
 
-def _are_many(operations: list[Operation], share: float = 1) -> bool:
-    return (
-        len(operations) >= MIN_OPERATIONS * share and sum([_size(each.keys) for each in operations]) >= MIN_KEYS * share
-    )
-
-
 class Pools:
     """Decides which of a coordinator's operations are pooled."""
 
     def __init__(self) -> None:
+        self.min_operations, self.min_keys = MIN_OPERATIONS, MIN_KEYS
         self.running: set[Hashable] = set()
         """The kinds that have an attempt which is not stuck."""
         self.hot: dict[Hashable, KeySet] = {}
@@ -45,11 +40,16 @@ class Pools:
         """Pool the waiting operations if they are many. Returns the attempts that must restart for that."""
         competing = [each for each in attempts if each.is_competing]
         operations = chain(queue, *[each.operations for each in competing])
-        if not _are_many(waiting := [each for each in operations if each.has_waited and each.may_be_pooled]):
+        if not self._are_many(waiting := [each for each in operations if each.has_waited and each.may_be_pooled]):
             return []
         for operation in waiting:
             operation.is_pooled = True
         return [each for each in competing if not each.is_pool and any(op.is_pooled for op in each.operations)]
+
+    def _are_many(self, operations: list[Operation], share: float = 1) -> bool:
+        if len(operations) < self.min_operations * share:
+            return False
+        return sum([_size(each.keys) for each in operations]) >= self.min_keys * share
 
     def admit(self, operation: Operation) -> None:
         """Pool a queued operation if it uses a hot key."""
@@ -65,7 +65,7 @@ class Pools:
             self.running.add(kind)
             self._idle_ticks.pop(kind, None)
             earlier, keys = self.hot.pop(kind, KeySet()), KeySet()
-            if _are_many([each for attempt in attempts for each in attempt.operations], 0.5):
+            if self._are_many([each for attempt in attempts for each in attempt.operations], 0.5):
                 for attempt in attempts:
                     keys.update(attempt.locks.keys)
                 if _size(earlier) < HOT_KEYS_FACTOR * _size(keys):
