@@ -13,7 +13,6 @@ from redraft.commands.strings import MAX_STRING_BYTES
 from redraft.commands.table import command
 from redraft.common.integers import parse_int64
 from redraft.errors import CommandError
-from redraft.values.change_tracking import before_overwrite
 from redraft.values.paged.string import AnyString, PagedString
 
 _INVALID_TYPE = "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
@@ -47,7 +46,6 @@ class _Field:
         ones = (1 << self.width) - 1
         window = self._window(buffer) & ~(ones << self._shift) | (number & ones) << self._shift
         start = self.offset >> 3
-        before_overwrite(buffer, start, self.end_byte)
         buffer[start : self.end_byte] = window.to_bytes(self.end_byte - start, "big")
 
     @property
@@ -155,7 +153,8 @@ def bitfield(context: Context, argv: list[bytes]) -> Any:
     length = _written_length(operations)
     if not length:
         return _read_all(context, argv[1], operations)
-    buffer, is_changed = grown_buffer(context, argv[1], length)
+    spans = (slice(each.field.offset >> 3, each.field.end_byte) for each in operations)
+    buffer, is_changed = grown_buffer(context, argv[1], length, spans)
     replies: list[int | None] = []
     has_written = False
     for operation in operations:

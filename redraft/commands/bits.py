@@ -7,7 +7,7 @@ strings 2 ms.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial, reduce
 from operator import and_, or_, xor
 from typing import Any
@@ -19,7 +19,6 @@ from redraft.commands.table import command
 from redraft.common.integers import parse_int64
 from redraft.errors import CommandError
 from redraft.levels import REDIS_8
-from redraft.values.change_tracking import before_overwrite
 from redraft.values.paged.string import AnyString, PagedString, is_raw
 from redraft.values.value import StringValue
 
@@ -45,14 +44,16 @@ def bit_offset(data: bytes) -> int:
     return offset
 
 
-def grown_buffer(context: Context, key: bytes, size: int) -> tuple[bytearray | PagedString, bool]:
+def grown_buffer(
+    context: Context, key: bytes, size: int, spans: Iterable[slice]
+) -> tuple[bytearray | PagedString, bool]:
     """Return a key's string as a mutable buffer, zero-padded to `size` bytes, and whether it grew. Does not signal
-    watchers. Raises WRONGTYPE."""
+    watchers. Only `spans` may be overwritten. Raises WRONGTYPE."""
     value = context.string_parts_for_write(key)
     if value is None:
         context.db.put_silently(key, created := bytearray(size))
         return created, True
-    buffer = mutable_buffer(context, key, value, notify=False)
+    buffer = mutable_buffer(context, key, value, spans, notify=False)
     if len(buffer) >= size:
         return buffer, False
     buffer.extend(bytes(size - len(buffer)))
@@ -71,9 +72,8 @@ def setbit(context: Context, argv: list[bytes]) -> Any:
     value = context.string_parts_for_write(argv[1])
     if is_raw(value) and position < len(value) and bool(value[position] & mask) == (argv[3] == b"1"):
         return int(argv[3])
-    buffer, has_grown = grown_buffer(context, argv[1], position + 1)
+    buffer, has_grown = grown_buffer(context, argv[1], position + 1, (slice(position, position + 1),))
     old = buffer[position]
-    before_overwrite(buffer, position, position + 1)
     buffer[position] = old | mask if argv[3] == b"1" else old & ~mask
     if has_grown or buffer[position] != old:
         context.db.signal_change(argv[1])

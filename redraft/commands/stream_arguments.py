@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import islice
 from typing import NamedTuple
 
 import msgspec
@@ -84,6 +85,10 @@ def interval(first: bytes, last: bytes) -> tuple[int, int]:
 # XADD and XTRIM.
 
 
+TRIMMED_IDS = 4096
+"""DELREF removes the references to this many entries at a time."""
+
+
 class Trim(msgspec.Struct, frozen=True):
     """How much to trim from the beginning of a stream."""
 
@@ -97,11 +102,11 @@ class Trim(msgspec.Struct, frozen=True):
         """Trim the stream and return the number of entries deleted."""
         if self.policy == KEEPREF:
             return stream.trim(self.max_length, self.min_id, whole_nodes=self.whole_nodes, limit=self.limit)
-        deleted = 0
-        for number in stream.trim_entries(self.max_length, self.min_id, self.limit, only_acked=self.policy == ACKED):
-            deleted += 1
+        deleted, ids = 0, stream.trim_entries(self.max_length, self.min_id, self.limit, only_acked=self.policy == ACKED)
+        while some := list(islice(ids, TRIMMED_IDS)):
+            deleted += len(some)
             if self.policy == DELREF:
-                stream.delete_references(number)
+                stream.delete_references(some)
         return deleted
 
 

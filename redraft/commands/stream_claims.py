@@ -65,13 +65,11 @@ def xpending(context: Context, argv: list[bytes]) -> Any:
     start, end = interval(argv[first], argv[first + 1])
     consumer = argv[first + 3] if first + 3 < len(argv) else None
     _, group = group_of(context, argv[1], argv[2])
-    numbers = group.pending if consumer is None else group.owned_by(consumer)
     found: list[Any] = []
-    for number in numbers.irange(start, end):
+    for number, pending in group.pending_between(start, end, consumer):
         if len(found) >= count:
             break
         require_pending_room(context, group, len(found))
-        pending = group.pending[number]
         idle_ms = context.clock_ms - pending.delivered_ms
         if pending.consumer is None:
             found.append([format_id(number), b"", -1, pending.deliveries])

@@ -38,7 +38,7 @@ def _delete(stream: Stream, number: int, policy: bytes | None) -> int:
     if policy == ACKED and not stream.unreferenced([number]):
         return STILL_REFERENCED
     if policy == DELREF:
-        stream.delete_references(number)
+        stream.delete_references([number])
     return DELETED if stream.delete(number) else NOT_FOUND
 
 

@@ -6,6 +6,7 @@ value may change again before the reply is encoded.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, overload
 
 from redraft.commands import errors, expiry, parse
@@ -282,7 +283,7 @@ def append(context: Context, argv: list[bytes]) -> Any:
         context.db.put(key, tail)
         return len(tail)
     _check_length(len(value) + len(tail))
-    buffer = mutable_buffer(context, key, value)
+    buffer = mutable_buffer(context, key, value, ())
     buffer.extend(tail)
     return len(buffer)
 
@@ -339,10 +340,9 @@ def setrange(context: Context, argv: list[bytes]) -> Any:
     if value is None:
         context.db.put(key, bytearray(offset) + part)
         return end
-    buffer = mutable_buffer(context, key, value)
+    buffer = mutable_buffer(context, key, value, (slice(offset, end),))
     if len(buffer) < offset:
         buffer.extend(bytes(offset - len(buffer)))
-    before_overwrite(buffer, offset, end)
     buffer[offset:end] = part
     return len(buffer)
 
@@ -356,12 +356,16 @@ def _check_length(size: int) -> None:
 def mutable_buffer(context: Context, key: bytes, value: StringValue, *, notify: bool = True) -> bytearray: ...
 @overload
 def mutable_buffer(
-    context: Context, key: bytes, value: AnyString, *, notify: bool = True
+    context: Context, key: bytes, value: AnyString, spans: Iterable[slice], *, notify: bool = True
 ) -> bytearray | PagedString: ...
-def mutable_buffer(context: Context, key: bytes, value: AnyString, *, notify: bool = True) -> bytearray | PagedString:
-    """The key's string as a buffer for in-place modification. Any change but an append needs `before_overwrite`."""
+def mutable_buffer(
+    context: Context, key: bytes, value: AnyString, spans: Iterable[slice] | None = None, *, notify: bool = True
+) -> bytearray | PagedString:
+    """The key's string as a buffer for in-place modification. With `spans`, only those may be overwritten."""
     if isinstance(value, bytearray):
         context.db.mutable(key, context.now_ms, notify=notify)
+        if context.keyspace.undo_log is not None:
+            before_overwrite(value, spans)
         return value
     if isinstance(value, PagedString):
         context.db.begin_change(key, value, notify)

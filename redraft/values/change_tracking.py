@@ -14,6 +14,7 @@ speculation, have no entry.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import partial
 from typing import Any, cast
 
@@ -33,6 +34,7 @@ from redraft.values.value import AnyValue, Trackable, Undo
 LARGE = 256
 """Smaller collections are copied: that takes a few microseconds."""
 
+_WHOLE = slice(None)
 _UNDO_LOGS: dict[int, list[Undo]] = {}
 """The undo actions of each tracked object, by object id."""
 
@@ -237,11 +239,16 @@ def maybe_track(value: AnyValue) -> bool:
     return id(value) in _UNDO_LOGS
 
 
-def before_overwrite(buffer: Any, start: int, stop: int) -> None:
-    """Call this before existing bytes of a key's string change in place."""
-    if id(buffer) in _UNDO_LOGS:
-        old = buffer[start:stop]
-        _record(buffer, partial(buffer.__setitem__, slice(start, start + len(old)), old))
+def before_overwrite(buffer: bytearray, spans: Iterable[slice] | None) -> None:
+    """Call this before existing bytes of a key's string change in place. None stands for any change."""
+    undo_log = _UNDO_LOGS.get(id(buffer))
+    if undo_log is None or cast("partial[None]", undo_log[-1]).args[0] == _WHOLE:
+        return
+    if spans is None:
+        undo_log.append(partial(buffer.__setitem__, _WHOLE, bytes(buffer)))
+    for span in spans or ():
+        old = buffer[span]
+        undo_log.append(partial(buffer.__setitem__, slice(span.start, span.start + len(old)), old))
 
 
 def undo(value: AnyValue) -> None:

@@ -78,6 +78,11 @@ def pair_at(sort_key: bytes) -> Pair:
     return _score_at(_pack_negative(0, _ALL_BITS ^ bits), 1)[0], sort_key[SCORE_BYTES:]
 
 
+def scores_at(sort_keys: list[bytes]) -> list[float]:
+    """The scores of sort keys."""
+    return [(_score_at(each, 1) if each[0] else pair_at(each))[0] for each in sort_keys]
+
+
 def _order_of(sort_keys: list[bytes]) -> SmallOrder | LargeOrder:
     """Index sort keys, in any order."""
     sort_keys.sort()

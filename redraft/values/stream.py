@@ -241,10 +241,11 @@ class Stream:
                 break
         return ids
 
-    def delete_references(self, number: int) -> None:
-        """Remove an id from the pending entries of all groups."""
-        for name in [name for name in self.groups.maybe_pending(number, number) if number in self.groups[name].pending]:
-            self.groups.changing(name).forget(number)
+    def delete_references(self, ids: list[int]) -> None:
+        """Remove some ascending ids from the pending entries of all groups."""
+        for name in list(self.groups.maybe_pending(ids[0], ids[-1])):
+            if next(self.groups[name].pending.irange(ids[0], ids[-1]), None) is not None:
+                self.groups.changing(name).forget_all(ids)
 
     def claimable(self, group: Group, delivered_by_ms: int) -> Iterator[Entry]:
         """A group's pending entries that still exist and were last delivered by a given time, oldest delivery first."""

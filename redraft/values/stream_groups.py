@@ -10,7 +10,7 @@ name is held once, however many entries it has.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from redraft.values.overlay import overlay
@@ -210,6 +210,15 @@ class Group:
             return False
         self._own(old.consumer).pop(number)
         return True
+
+    def forget_all(self, numbers: Iterable[int]) -> int:
+        """Batch version of `forget`, for ascending ids. Returns the number removed."""
+        return sum(map(self.forget, numbers))
+
+    def pending_between(self, minimum: int, maximum: int, consumer: bytes | None) -> Iterator[tuple[int, Pending]]:
+        """The pending entries in a range of ids; only those of a consumer if one is given."""
+        numbers = self.pending if consumer is None else self.owned_by(consumer)
+        return ((number, self.pending[number]) for number in numbers.irange(minimum, maximum))
 
     # Copies.
 

@@ -31,6 +31,7 @@ WRITES = {
         " | JSON.ARRAPPEND k $.a {0} {1} | JSON.ARRTRIM k $.a 1 9 | JSON.MSET k $.o.m{0} 1 k $.o.m{1} 2"
         " | JSON.MSET k $.o.m{0} {1} | JSON.CLEAR k $.o | COPY k other REPLACE",
     ),
+    "hyperloglog": ("PFADD k a", "PFADD k {step} {old} | PFCOUNT k | PFDEBUG TODENSE k | PFMERGE k k"),
     "string": (
         "SETRANGE k 300 x",
         "APPEND k {0}{1} | SETRANGE k {step} {0}{1} | SETRANGE k 30{0} {0}{1} | SETBIT k {step}{0} 1"

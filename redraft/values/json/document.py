@@ -81,7 +81,8 @@ class Document:
         self._tree_bytes = 0
         self._owned: set[int] | None = None
         """The ids of the containers that no copy shares; None if there was no copy."""
-        self._undo_log: list[Undo] | None = None
+        self._undo_log: dict[int, Undo] | None = None
+        """The undo actions by their number, or by the negated id of the object that they restore whole."""
         self.counted_bytes = 0
 
     def __len__(self) -> int:
@@ -169,8 +170,8 @@ class Document:
         entries = b",".join([_entry(parent, key, encode(parent[key])) for key in keys])
         self._account(b"", entries + b"," * (len(parent) > len(keys)))
         if type(parent) is dict:
-            if self._undo_log is not None:  # a dict cannot put a member back in its place
-                self._undo_log += partial(parent.update, parent.copy()), parent.clear
+            if self._undo_log is not None and -id(parent) not in self._undo_log:
+                self._undo_log[-id(parent)] = partial(_refill, parent, parent.copy())
             for key in keys:
                 del parent[key]
         else:  # each `del` would move the rest of the array
@@ -181,7 +182,8 @@ class Document:
     def _replace(self, array: list[Json], start: int, stop: int, elements: list[Json]) -> None:
         if self._undo_log is not None:
             first = min(start, len(array))
-            self._undo_log.append(partial(array.__setitem__, slice(first, first + len(elements)), array[start:stop]))
+            undo = partial(array.__setitem__, slice(first, first + len(elements)), array[start:stop])
+            self._undo_log[len(self._undo_log)] = undo
         array[start:stop] = elements
 
     def _account(self, added: bytes, removed: bytes) -> None:
@@ -201,7 +203,8 @@ class Document:
         parent, key = self._own(location[:-1]), location[-1]
         is_new = type(parent) is dict and key not in parent
         if self._undo_log is not None:
-            self._undo_log.append(partial(parent.pop, key) if is_new else partial(parent.__setitem__, key, parent[key]))
+            undo = partial(parent.pop, key, None) if is_new else partial(parent.__setitem__, key, parent[key])
+            self._undo_log[len(self._undo_log)] = undo
         if is_new:
             self._account(_entry(parent, key, new) + b"," * bool(parent), b"")
         else:
@@ -235,10 +238,10 @@ class Document:
     def begin_tracking(self) -> Undo:
         """Record how to undo each change to a container, and return a function that undoes them all."""
         saved = self._text, self._tree, self._tree_bytes, self.text_bytes, self._owned
-        undo_log = self._undo_log = list[Undo]()
+        undo_log = self._undo_log = dict[int, Undo]()
 
         def restore() -> None:
-            for each in reversed(undo_log):
+            for each in reversed(undo_log.values()):
                 each()
             self._text, self._tree, self._tree_bytes, self.text_bytes, self._owned = saved
             self._undo_log = None
@@ -270,6 +273,12 @@ class Document:
     def check(self) -> None:
         assert self.text_bytes == len(self.text())
         assert self._text or self._tree_bytes == tree_bytes(self.text())
+
+
+def _refill(members: dict[str, Json], saved: dict[str, Json]) -> None:
+    """A dict cannot put a removed member back in its place."""
+    members.clear()
+    members.update(saved)
 
 
 def _added_bytes(edit: Put | Splice) -> int:

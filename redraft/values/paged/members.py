@@ -200,7 +200,7 @@ class PagedMembers(Paged, Members):
 
     def _build_index(self, store: PageStore) -> None:
         self.index = SortedTree(store, SORTED_INTEGERS)
-        self.index.extend(sorted(_entries(self.members[:], range(len(self.members)))))
+        self.index.extend(sorted(_entries(self.members, range(len(self.members)))))
 
     # The form.
 

@@ -13,7 +13,7 @@ zero for none.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice, takewhile
 from typing import Any, Self, cast
 
@@ -21,7 +21,7 @@ from redraft.values.pages.kinds import SORTED_STRINGS
 from redraft.values.pages.paged import TreeOpener, trees_bytes
 from redraft.values.pages.sorted_tree import SortedTree
 from redraft.values.pages.store import PageStore
-from redraft.values.pages.tree import Tree
+from redraft.values.pages.tree import EXTENDED_ITEMS, Tree
 from redraft.values.pending import Chunk, Pending, PendingEntries
 from redraft.values.stream_groups import FrozenGroup, Group
 from redraft.values.stream_node import ID_BYTES, MAX_ID
@@ -155,6 +155,15 @@ class PagedPending:
             tree.remove(item)
         return True
 
+    def discard_all(self, numbers: list[int]) -> int:
+        """Batch version of `discard`, for ascending ids. Returns the number removed."""
+        keys = [number.to_bytes(ID_BYTES) for number in numbers]
+        found = zip(keys, self.by_id.first_from_each(keys), strict=True)
+        items = [_items_of(record) for key, record in found if record is not None and record.startswith(key)]
+        for tree, removed in zip(self.trees(), zip(*items, strict=True), strict=False):
+            tree.change(list(removed), [])
+        return len(items)
+
     def portion(self, start: int, end: int) -> PendingEntries:
         """The entries at the positions [`start`, `end`), which may reach beyond either end."""
         plain = PendingEntries()
@@ -229,7 +238,20 @@ class PagedGroup(Group):
         return (int.from_bytes(item[-ID_BYTES:]) for item in items)
 
     def _remove_owned(self, consumer: bytes) -> int:
-        return sum(map(self._paged.discard, OwnedIds(self._paged.by_consumer.share(), consumer)))
+        return self.forget_all(OwnedIds(self._paged.by_consumer.share(), consumer))
+
+    def forget_all(self, numbers: Iterable[int]) -> int:
+        remaining, count = iter(numbers), 0
+        while some := list(islice(remaining, EXTENDED_ITEMS)):
+            count += self._paged.discard_all(some)
+        return count
+
+    def pending_between(self, minimum: int, maximum: int, consumer: bytes | None) -> Iterator[tuple[int, Pending]]:
+        if consumer is not None:
+            return super().pending_between(minimum, maximum, consumer)
+        last = maximum.to_bytes(ID_BYTES)
+        records = takewhile(lambda record: record[:ID_BYTES] <= last, self.by_id.items_from(minimum.to_bytes(ID_BYTES)))
+        return ((_id_of(record), state_of(record)) for record in records)
 
     def assign(self, number: int, pending: Pending) -> None:
         self._paged.put(number, pending)

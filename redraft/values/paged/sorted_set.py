@@ -9,14 +9,17 @@ from redraft.values import slices
 from redraft.values.large_order import LargeOrder
 from redraft.values.members import longest
 from redraft.values.paged.members import BULK_MEMBERS, PagedMembers, column, tree_of
-from redraft.values.pages.kinds import FLOATS, SORTED_STRINGS
+from redraft.values.pages.kinds import FLOATS, SORTED_STRINGS, STRINGS
 from redraft.values.pages.paged import TreeOpener
 from redraft.values.pages.sorted_tree import SortedTree
 from redraft.values.pages.store import PageStore
-from redraft.values.pages.tree import Tree
-from redraft.values.sorted_set import Pair, SortedSet, encoded_pairs, sort_key_of
+from redraft.values.pages.tree import EXTENDED_ITEMS, Tree
+from redraft.values.sorted_set import SCORE_BYTES, Pair, SortedSet, encoded_pairs, scores_at, sort_key_of
 from redraft.values.thresholds import Thresholds
 from redraft.values.value import Frozen
+
+REBUILD_FACTOR = 6
+"""Removing one in this many members, scattered over all pages, takes about as long as building the rest again."""
 
 
 class PagedSortedSet(PagedMembers, SortedSet):
@@ -56,6 +59,20 @@ class PagedSortedSet(PagedMembers, SortedSet):
     def _remove_at(self, positions: list[int], members: list[bytes]) -> None:
         self._sort_keys.change(list(map(sort_key_of, self.pick(self.scores, positions), members)), [])
         super()._remove_at(positions, members)
+
+    def remove_span(self, span: range) -> None:
+        if len(span) * REBUILD_FACTOR < len(self) or len(span) < BULK_MEMBERS:
+            super().remove_span(span)
+            return
+        sort_keys, store = self._sort_keys, self.index.store
+        sort_keys.delete(span.start, span.stop)
+        members, scores = column(store, STRINGS, ()), column(store, FLOATS, ())
+        for start in range(0, len(sort_keys), EXTENDED_ITEMS):
+            some = sort_keys[start : start + EXTENDED_ITEMS]
+            members += [each[SCORE_BYTES:] for each in some]
+            scores += scores_at(some)
+        self.members, self.scores = members, scores
+        self._on_shifted(0)
 
     def _forget_all(self, members: list[bytes]) -> None:
         if len(members) < BULK_MEMBERS:

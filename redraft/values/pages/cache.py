@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable
 from random import Random
-from typing import Any, Protocol, cast
+from typing import Any, cast
 from weakref import ref
 
 from redraft.values.pages.kinds import Kind
@@ -27,10 +27,6 @@ CHILD_BYTES = 256
 KEPT_LEAVES = 4
 """A full cache keeps only the first leaves of a scan, so that it does not displace the working set."""
 NO_LIMIT = 1 << 62
-
-
-class _Store(Protocol):
-    resident_bytes: int
 
 
 class PageCache:
@@ -60,7 +56,7 @@ class PageCache:
     def charge(self, page: Page, added_bytes: int) -> None:
         """Count a change in a page's memory."""
         page.charged_bytes += added_bytes
-        cast(_Store, page.account).resident_bytes += added_bytes
+        page.account.resident_bytes += added_bytes
         self.size_bytes += added_bytes
 
     def forget(self, page: Page) -> None:

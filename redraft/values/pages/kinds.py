@@ -13,6 +13,7 @@ import sys
 from array import array
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, MutableSequence, Sequence
+from functools import cache
 from itertools import accumulate, pairwise
 from os.path import commonprefix
 from typing import Any, Generic, TypeVar
@@ -113,8 +114,23 @@ class PackedStrings(Sequence[bytes]):
     def __iter__(self) -> Iterator[bytes]:
         return iter(self[:])
 
+    @property
+    def size_bytes(self) -> int:
+        """The `Kind.total_size` of the strings."""
+        return len(self.record) - len(LEAF_MARK) - OFFSET_BYTES
+
+    def copy(self) -> PackedStrings:
+        clone = object.__new__(PackedStrings)
+        clone.record, clone._count, clone.edits = self.record, self._count, 0
+        return clone
+
     def __setitem__(self, at: int, string: bytes) -> None:
-        self._splice(at, at + 1, string)
+        record = self.record
+        start, end = _span_at(record, OFFSET_BYTES * at)
+        if len(string) == end - start:
+            self.record, self.edits = b"".join([record[:start], string, record[end:]]), self.edits + 1
+        else:
+            self._splice(at, at + 1, string)
 
     def insert(self, at: int, string: bytes) -> None:
         self._splice(at, at, string)
@@ -136,11 +152,17 @@ class PackedStrings(Sequence[bytes]):
         self.edits += 1
 
 
+@cache
+def _ones(bits: int) -> int:
+    """An integer of 2 ** `bits` bytes in which each offset is 1."""
+    return int.from_bytes(b"\1\0\0\0" * ((1 << bits) // OFFSET_BYTES), "little")
+
+
 def _shifted(offsets: bytes, distance: int) -> bytes:
     """Add to all offsets at once, as the digits of one integer."""
     if not distance:
         return offsets
-    ones = int.from_bytes(b"\1\0\0\0" * (len(offsets) // OFFSET_BYTES), "little")
+    ones = _ones(bits := len(offsets).bit_length()) >> 8 * ((1 << bits) - len(offsets))
     return (int.from_bytes(offsets, "little") + distance * ones).to_bytes(len(offsets), "little")
 
 

@@ -33,6 +33,8 @@ count_of, size_of, weight_of = attrgetter("count"), attrgetter("size_bytes"), at
 class Account(Protocol):
     """What a page's memory is charged to."""
 
+    resident_bytes: int
+
     def forget(self, page: Page) -> None:
         """Stop counting a resident page."""
 

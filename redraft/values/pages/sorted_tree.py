@@ -47,18 +47,17 @@ class SortedTree(Tree[Item]):
     def first_from_each(self, keys: list[Any]) -> list[Any]:
         """`maybe_first_from` for ascending keys, reading each leaf once. Items must be their own keys."""
         found: list[Any] = []
-        leaves = 0
-        while (done := len(found)) < len(keys):
-            leaves += 1
-            items: Any
-            items, following = self._leaf_for(keys[done], self.store.cache.keeps_scanned(leaves))
-            end = len(keys) if following is None else bisect_left(keys, following, done)
-            inside = bisect_right(keys, items[len(items) - 1], done, end) if items else done
-            if (inside - done) * ITEMS_PER_READ**2 > len(items):
-                items = list(items)
-            found += [items[bisect_left(items, key)] for key in keys[done:inside]]
-            if inside < end:
-                found += [self.maybe_first_from(following)] * (end - inside)
+        leaves, following = 0, keys[0] if keys else None
+        for key in keys:
+            if following is not None and key >= following:
+                leaves += 1
+                items: Any
+                items, following = self._leaf_for(key, self.store.cache.keeps_scanned(leaves))
+                later = len(found) + (count := len(items)) // ITEMS_PER_READ**2
+                if later < len(keys) and (following is None or keys[later] < following):
+                    items = list(items)
+            offset = bisect_left(items, key)
+            found.append(items[offset] if offset < count else self.maybe_first_from(following))
         return found
 
     def items_from(self, key: Any) -> Iterator[Item]:

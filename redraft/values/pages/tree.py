@@ -118,17 +118,33 @@ class Tree(Generic[Item]):
     def at(self, positions: Sequence[int]) -> list[Item]:
         """The items at some positions, which may repeat. This reads each leaf once, in storage order."""
         ascending, found, leaves = sorted(positions), list[Item](), 0
-        while (done := len(found)) < len(ascending):
-            leaf, offset = self._find(ascending[done])
-            first, leaves = ascending[done] - offset, leaves + 1
-            wanted = ascending[done : bisect_left(ascending, first + leaf.count, done)]
-            items = self._items_of(leaf, self.store.cache.keeps_scanned(leaves))
-            if len(wanted) * ITEMS_PER_READ > leaf.count:
-                items = items[:]
-            found += [items[position - first] for position in wanted]
+        end = branch_end = 0
+        for position in ascending:
+            if position >= end:
+                if position >= branch_end:
+                    children, starts = self._leaves_around(position)
+                    branch_end, keeps = starts[-1], self.store.cache.keeps_scanned
+                index, leaves = bisect_right(starts, position), leaves + 1
+                leaf, first, end = children[index - 1], starts[index - 1], starts[index]
+                items = self._items_of(leaf, leaf.content is None and keeps(leaves))
+                if (later := len(found) + leaf.count // ITEMS_PER_READ) < len(ascending) and ascending[later] < end:
+                    items = items[:]
+            found.append(items[position - first])
         if ascending == positions:
             return found
         return list(map(dict(zip(ascending, found, strict=True)).__getitem__, positions))
+
+    def _leaves_around(self, position: int) -> tuple[list[Page], list[int]]:
+        """The leaves of the lowest branch with a position, and the positions at which they begin and the last ends."""
+        leaves, first = [self.root], 0
+        page = self.root
+        for height in range(self.height, 0, -1):
+            branch = self.branch_of(page)
+            leaves = branch.children
+            if height > 1:
+                index, offset = branch.locate(position - first, page.count)
+                page, first = leaves[index], position - offset
+        return leaves, list(accumulate(map(count_of, leaves), initial=first))
 
     def runs(self, start: int, stop: int, *, backwards: bool = False) -> Iterator[Sequence[Item]]:
         """Yield the items at the positions [`start`, `stop`), leaf by leaf. Each run is a copy, in ascending order."""
@@ -208,12 +224,10 @@ class Tree(Generic[Item]):
             first = ascending[done] - offset
             wanted = ascending[done : (done := bisect_left(ascending, first + leaf.count, done))]
             content = self._unpack(leaf) if len(wanted) * ITEMS_PER_EDIT > leaf.count else leaf.content
-            old, new = [], []
             for position in wanted:
-                old.append(content[position - first])
-                new.append(item := items[position])
-                content[position - first] = item
-            self._on_changed(path, leaf, 0, total_size(new) - total_size(old), 0)
+                content[position - first] = items[position]
+            size_bytes = content.size_bytes if type(content) is PackedStrings else total_size(content)
+            self._on_changed(path, leaf, 0, size_bytes - leaf.size_bytes, 0)
 
     def append(self, item: Item) -> None:
         self.insert(self.root.count, item)
@@ -295,7 +309,7 @@ class Tree(Generic[Item]):
         if type(items) is not PackedStrings or page.count == 1:
             return self._new_leaf(self.kind.live(items), page.size_bytes, page.weight)
         leaf = Page(self.store, 0, page.count, page.size_bytes, page.weight)
-        leaf.content, leaf.owner, leaf.is_used = PackedStrings(items.record, page.count), self._epoch, True
+        leaf.content, leaf.owner, leaf.is_used = items.copy(), self._epoch, True
         self.store.cache.add_packed(leaf, items.record)
         return leaf
 

@@ -136,3 +136,18 @@ def test_mass_expiry_removes_neighboring_fields_from_its_level() -> None:
         assert (removed == set(sorted(fields[1:])[:200])) == (level < EXPIRY_BY_POSITION)
         assert len(removed) == 200
     assert reads[1] < reads[0] / 2
+
+
+@pytest.mark.parametrize("stop", [20, 200, 880])
+def test_a_removed_range_leaves_the_same_members_as_in_the_plain_form(stop: int) -> None:
+    plain, paged = BareShell(), cold("zset", 900)
+    add(plain, "zset", long_members(900))
+    for shell in plain, paged:
+        shell("ZADD", "k", -1.5, "negative")
+        assert shell("ZREMRANGEBYRANK", "k", 9, stop) == stop - 8
+    paged.keyspace.check()
+    paged.restart()
+    assert paged.maybe_contents() == plain.maybe_contents()
+    assert paged("ZMSCORE", "k", "negative", *long_members(900)) == plain(
+        "ZMSCORE", "k", "negative", *long_members(900)
+    )
