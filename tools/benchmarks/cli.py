@@ -17,6 +17,7 @@ SUBCOMMANDS = {
     "memory": "bytes per key and restart time for each type, compared with Redis",
     "cluster": "cluster throughput; cost of more processes or shards",
     "latency": "latency of one unpipelined client",
+    "clients": "throughput and p99 against 1 to 1,000 clients, with and without contention",
     "failover": "write outage after a leader is killed: tools/failover with default settings",
     "forwarding": "CPU cost of a forwarded command, compared with a local one",
     "heavy": "expensive commands on large collections",

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import cycle, islice
 from typing import NamedTuple
 
 import hiredis
@@ -76,12 +76,13 @@ class _Connection:
 
 
 class Pool:
-    """Connections to a local server, each with at most one request in flight."""
+    """Connections to local servers, each with at most one request in flight."""
 
-    def __init__(self, port: int, size: int = CONNECTIONS) -> None:
+    def __init__(self, ports: int | Sequence[int], size: int = CONNECTIONS) -> None:
+        """Several ports get equal shares of the connections."""
         self._epoll = select.epoll()
         self._connections: dict[int, _Connection] = {}
-        for _ in range(size):
+        for port in islice(cycle([ports] if isinstance(ports, int) else ports), size):
             opened = socket.create_connection(("127.0.0.1", port))
             opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._epoll.register(opened, select.EPOLLIN)

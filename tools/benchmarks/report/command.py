@@ -44,8 +44,8 @@ def parse_options(argv: list[str]) -> argparse.Namespace:
     options = parser.parse_args(argv)
     if options.smoke and options.smoke.resolve() == ROOT:
         parser.error("--smoke needs a directory other than the checkout")
-    if "mixes" in options.only and importlib.util.find_spec("matplotlib") is None:
-        parser.error("the plot of the mixes needs matplotlib; run `tools/venv bench`")
+    if {"mixes", "clients"} & {*options.only} and importlib.util.find_spec("matplotlib") is None:
+        parser.error("the plots of the mixes and the clients need matplotlib; run `tools/venv bench`")
     if not options.render:
         require_baseline(parser)
         if missing := [name for name in SERVERS if not find_server(name)]:

@@ -58,6 +58,7 @@ SECTIONS = {
     "flushes": Section(
         1, tables.flushes, ["bench flushes --keys=1000000 --seconds=30 --interval=2"], "--keys=2000 --seconds=0.3"
     ),
+    "clients": Section(3.5, tables.clients, ["bench clients"], "--clients=1,10 --seconds=0.05", tables.plot_clients),
     "scaling": Section(
         1.5, tables.scaling, ["scale-out --nodes=3,6,12,24"], "--nodes=3,6 --seconds=0.3", tables.plot_scaling
     ),

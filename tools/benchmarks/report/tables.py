@@ -10,6 +10,7 @@ from sim import scale_out, scale_report
 from sim.scale_cluster import ROUND_TRIP_NS
 from sim.scale_workloads import SET
 
+from benchmarks.clients import plot as plot_against_clients
 from benchmarks.common import UNSUPPORTED, markdown_table
 from benchmarks.load import CONNECTIONS
 from benchmarks.mixes_report import Report
@@ -127,6 +128,19 @@ def tail_latency(found: Json) -> str:
 def flushes(found: Json) -> str:
     periods = found["latency"]
     return _distributions(_at_rate(found), {"Overall": periods["all"], "During flushes": periods["flushing"]})
+
+
+def clients(found: list[Json]) -> str:
+    rates: dict[str, dict[int, float]] = {}
+    for row in found:
+        rates.setdefault(row["workload"], {})[row["clients"]] = row["per_second"]
+    counts = [f"{count:,}" for count in next(iter(rates.values()))]
+    return _table(["Requests/s, by clients", *counts], [[workload, *row.values()] for workload, row in rates.items()])
+
+
+def plot_clients(path: Path, found: list[Json]) -> str:
+    plot_against_clients(path, found, MIN_SAMPLES["p99"])
+    return "Throughput and p99 latency against the number of clients"
 
 
 def _scale_results(printed: str) -> list[scale_out.Result]:

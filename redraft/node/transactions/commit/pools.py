@@ -15,7 +15,7 @@ from redraft.keyspace.key_set import KeySet
 from redraft.node.transactions.commit.attempt import Attempt
 from redraft.node.transactions.operation import Operation
 
-MIN_OPERATIONS, MIN_KEYS = 8, 48
+MIN_OPERATIONS, MIN_KEYS = 8, 24
 """Pooling begins when this many operations wait, with this many keys in all. It ends at half of either."""
 HOT_KEYS_FACTOR = 8
 """The keys of earlier pools are forgotten once they outnumber those of the latest by this factor."""
