@@ -103,3 +103,22 @@ def test_pooling_ends_with_the_overload():
         client.disconnect()
     crowd.cluster.run(3 * SECOND)
     assert crowd.count().per_second > 0.8 * before
+
+
+def test_single_shard_writes_to_a_hot_key_share_their_turns():
+    crowd, increments = Crowd("MULTI of 2", "hot"), []
+    crowd.grow(SATURATING)
+
+    def increment():
+        while True:
+            increments.extend((yield [("INCR", "hot")]))
+
+    for machine in crowd.cluster.up() * 100:
+        crowd.start(machine, increment())
+    longest, transfers = 0, crowd.completed
+    for _ in range(100):
+        crowd.cluster.run(SECOND // 50)
+        longest = max(longest, *[len(each.locks._queue) for up in crowd.cluster.up() for each in up.node.shards])
+    assert 0 < longest < 10
+    assert len(increments) == len({*increments}) > 600
+    assert crowd.completed - transfers > 60

@@ -1,15 +1,16 @@
 """Makes a session wait at the leader, with its commands in its backlog, until their keys are not locked.
 
 The commands are then routed again like new input, so they get a new read permit and follow their slot or leader.
+Sessions that wait for the same keys share a turn, so the lock table's work does not grow with the clients of a hot key.
 """
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from contextlib import suppress
 from functools import partial
-from itertools import chain
+from itertools import chain, filterfalse
 
 from redraft.commands import parse
 from redraft.commands.command import Command, Kind, Role
@@ -56,10 +57,13 @@ class LockGate:
         self._proxies = proxies
         self._turns: dict[Session, tuple[Turn, list[bytes]]] = {}
         """The sessions that wait or have just waited, each with its first command."""
+        self._members: dict[Turn, dict[Session, Blocked]] = {}
+        self._shareable: dict[Hashable, Turn] = {}
+        """The turns that are not ready, and have nothing to do with blocked commands, by their keys."""
 
     def admit(self, session: Session, commands: list[list[bytes]]) -> int | Refusal:
         """Return how many of the commands may be dispatched now. If none, the session will be resumed."""
-        turn, first = self._turns.pop(session, (None, None))
+        turn, first = self._leave(session) if session in self._turns else (None, None)
         if self._shard.raft.leader is None or self._shard.read_clock.is_stale:
             return len(commands)
         if not session.authenticated:
@@ -81,7 +85,7 @@ class LockGate:
                 self._wait(session, commands[0], needed, turn)
                 return 0
         if turn is not None:
-            self._locks.remove(turn)
+            self._end_if_unused(turn)
         return result
 
     def _avoids_waiters(self, session: Session, commands: list[list[bytes]]) -> bool:
@@ -185,29 +189,62 @@ class LockGate:
                     database = parse.database_number(argv[1], self._shard.keyspace.limit)
             yield command, argv, database
 
-    def _wait(self, session: Session, first: list[bytes], needed: Turn, turn: Turn | None) -> None:
-        """Block a session. One that has just had its turn keeps its place in the queue."""
-        turn = turn or needed
-        blocked = Blocked(WaitKind.LOCK, on_cancel=partial(self._forget, session))
-        turn.keys, turn.observed, turn.ready_ticks = needed.keys, needed.observed, None
-        turn.on_ready = partial(self._resume, session, blocked)
-        self._turns[session] = turn, first
-        self._registry.block(session, blocked)
-        self._locks.enqueue(turn)
-
-    def _resume(self, session: Session, blocked: Blocked) -> None:
-        if session.blocked is blocked:
-            self._registry.unblock(session, NO_REPLY)
+    def _wait(self, session: Session, first: list[bytes], needed: Turn, earlier: Turn | None) -> None:
+        """Block a session. One that has just had a turn keeps its place in the queue, unless others still need it."""
+        if earlier is not None and not self._members.get(earlier):
+            self._stop_sharing(turn := earlier)
+            turn.keys, turn.observed, turn.ready_ticks = needed.keys, needed.observed, None
+        elif needed.observed or needed.keys.uses(self._locks.waiter_keys.awaited()):
+            turn = needed
         else:
-            self._forget(session)
+            turn = self._shareable.setdefault(_name(needed), needed)
+        if earlier is not None:
+            turn.queued_ticks = max(turn.queued_ticks, earlier.queued_ticks)
+        blocked = Blocked(WaitKind.LOCK, on_cancel=partial(self._forget, session))
+        self._turns[session] = turn, first
+        members = self._members.setdefault(turn, {})
+        members[session] = blocked
+        self._registry.block(session, blocked)
+        if len(members) == 1:
+            turn.on_ready = partial(self._resume, turn)
+            self._locks.enqueue(turn)
+
+    def _resume(self, turn: Turn) -> None:
+        self._stop_sharing(turn)
+        for session, blocked in [*self._members.get(turn, {}).items()]:
+            if session.blocked is blocked:
+                self._registry.unblock(session, NO_REPLY)
+            else:
+                self._forget(session)
+
+    def _leave(self, session: Session) -> tuple[Turn, list[bytes]]:
+        turn, first = self._turns.pop(session)
+        del self._members[turn][session]
+        return turn, first
 
     def _forget(self, session: Session) -> None:
         if session in self._turns:
-            self._locks.remove(self._turns.pop(session)[0])
+            self._end_if_unused(self._leave(session)[0])
+
+    def _end_if_unused(self, turn: Turn) -> None:
+        if not self._members[turn]:
+            del self._members[turn]
+            self._stop_sharing(turn)
+            self._locks.remove(turn)
+
+    def _stop_sharing(self, turn: Turn) -> None:
+        if self._shareable.get(name := _name(turn)) is turn:
+            del self._shareable[name]
 
     def prune(self) -> None:
         """Forget the sessions whose turns have ended unused, as when their slots have moved."""
-        self._turns = {session: each for session, each in self._turns.items() if self._locks.is_queued(each[0])}
+        for turn in [*filterfalse(self._locks.is_queued, self._members)]:
+            for session in self._members.pop(turn):
+                del self._turns[session]
+
+
+def _name(turn: Turn) -> Hashable:
+    return frozenset(turn.keys.reads), frozenset(turn.keys.writes)
 
 
 def affects_later_calls(command: Command) -> bool:
