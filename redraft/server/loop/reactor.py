@@ -379,6 +379,7 @@ class Reactor:
                         self.close(connection)
                     continue
                 if not data:
+                    connection.session.details.has_input_ended = True
                     self._end_of_input(connection)
                     continue
                 size = len(data)
@@ -462,7 +463,7 @@ class Reactor:
         """Handle EOF from a client. Pending replies are sent before closing, which clients such as `nc` rely on."""
         if not connection.ended:
             self._node.registry.end_wait(connection.session)
-            connection.ended = connection.session.details.has_input_ended = True
+            connection.ended = True
             if not self.writer.is_done(connection):
                 self.writer.watch(connection, connection.watching & ~_INPUT)
                 return

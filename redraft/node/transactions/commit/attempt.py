@@ -294,7 +294,7 @@ class Attempt:
                 return
             while self._reports:
                 self._on_waiting(self._reports.pop())
-            if self.must_restart:
+            if self.must_restart and not locks.has_all:
                 raise RestartError
             if self._ticks and locks.silent_shards() and any(each.is_contended for each in locks.claims.values()):
                 raise RestartError  # a stalled leader must not hold up other shards

@@ -1,0 +1,74 @@
+"""Pools of contended operations, and the operations of clients that have left."""
+
+from __future__ import annotations
+
+from unittest import mock
+
+import pytest
+
+from redraft.node.transactions.availability import Placement
+from redraft.node.transactions.commit.attempt import batches_of
+from redraft.node.transactions.commit.coordinator import ABANDONED
+from redraft.node.transactions.commit.lock_set import LockSet
+from redraft.node.transactions.cut import CutOperation
+from support.cross_shard import A, B, C, key_in, prepared, run, sharded_fleet, start
+from support.fleet import RAFT_TICK_MS
+
+
+def transfers(fleet, count):
+    """Start transactions that all wait for `A`, and have other keys in every shard."""
+    return [start(fleet, "MULTI", f"INCR {A}", f"INCR {key_in(1 + n % 3, f'own{n}:')}", "EXEC") for n in range(count)]
+
+
+def test_waiting_operations_commit_as_one_and_other_keys_stay_out_of_it():
+    fleet = sharded_fleet()
+    statistics = fleet[1].node.transactions.statistics
+    with prepared(fleet, f"MSET {A} 0 {B} 0"):
+        clients = transfers(fleet, 40)
+        fleet.pass_time(3 * RAFT_TICK_MS)
+        other = start(fleet, f"MSET {key_in(0, 'other')} 1 {C} 1")
+        fleet.pass_time(2 * RAFT_TICK_MS)
+        assert other.replies() == [b"OK"]
+        before = statistics.batches
+    assert sorted(each.replies()[-1][0] for each in clients) == [*range(1, 41)]
+    assert statistics.batches - before == 1
+    assert fleet[1].node.transactions.coordinator.pools.hot
+    run(fleet, f"MSET {A} 0 {B} 0")
+    assert not fleet[1].node.transactions.coordinator.pools.hot
+
+
+@pytest.mark.parametrize(("is_redundant", "expected"), [(True, [[0, 1, 2]]), (False, [[0, 1], [2]])])
+def test_a_pool_leaves_out_a_shard_that_lacks_a_replica(is_redundant, expected):
+    operations = [CutOperation(mock.Mock(), 1, mock.Mock(), b"", print) for _ in range(3)]
+    for shard, operation in enumerate(operations):
+        operation.shards, operation.is_pooled = {shard}, True
+
+    def placement_of(shard):
+        return Placement(shard + 1, frozenset({shard, 8, 9}), shard < 2 or is_redundant)
+
+    assert [[operations.index(each) for each in batch] for batch in batches_of(operations, placement_of)] == expected
+
+
+def test_a_shard_is_redundant_only_while_all_its_replicas_are_reachable():
+    fleet = sharded_fleet()
+    placement_of = fleet[1].node.transactions.coordinator._env.availability.placement_of
+    assert placement_of(0).is_redundant
+    fleet.kill(3)
+    assert not placement_of(0).is_redundant
+
+
+@pytest.mark.parametrize("wait_ms", [200, 2000])
+def test_a_half_closed_client_waits_for_contended_keys_only_briefly(wait_ms):
+    fleet, is_holding = sharded_fleet(), True
+    with mock.patch.object(LockSet, "acquire", lambda _: not is_holding):  # it renews its locks and makes no progress
+        start(fleet, f"MSET {A} 0 {B} 0", node=2)
+        fleet.settle()
+    client = start(fleet, f"MSET {A} 1 {C} 1", "PING")
+    client.session.details.has_input_ended = True
+    fleet.pass_time(wait_ms)
+    is_holding = False
+    fleet.pass_time(200)
+    if wait_ms == 200:
+        assert (client.replies(), run(fleet, f"GET {C}")) == ([b"OK", b"PONG"], [b"1"])
+    else:
+        assert ([*map(str, client.replies())], client.closed, run(fleet, f"GET {C}")) == ([ABANDONED], True, [None])
