@@ -17,11 +17,13 @@ from redraft.commands.stream_arguments import parse_read
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.keyspace.waiters import Waiter
-from redraft.levels import REDIS_8, TRANSACTIONS
+from redraft.levels import REDIS_8, SHARED_WAITS, TRANSACTIONS
 from redraft.resp.reply import OK, Status
 from redraft.values.stream import Stream
 
 REGISTERED = Status(b"REGISTERED")
+IS_PRESENT, IS_FIRST, IS_LAST = 1, 2, 4
+"""The bits in the reply to WAIT-PLACE."""
 
 _internal = partial(command, group="server", since="7.0.0", internal=True, level=TRANSACTIONS)
 
@@ -46,11 +48,37 @@ def wait_skips(context: Context, argv: list[bytes]) -> int:
 
 
 @_internal(
-    "REDRAFT WAIT-ADD", -8, "write admin",
-    footprint=lambda named, argv, database: Footprint([(database, key) for key in parse_blocking(argv[5:]).keys]),
+    "REDRAFT WAIT-PLACE", -4, "readonly admin", level=SHARED_WAITS,
+    summary="Tell whether a placeholder exists (1), has no other ahead (2) and no waiter behind (4): <token> <keys>",
+)  # fmt: skip
+def wait_place(context: Context, argv: list[bytes]) -> int:
+    token, waiters = parse.positive(argv[2]), context.keyspace.waiters
+    ends = [waiters.ends((context.database, key)) for key in argv[3:]]
+    is_first, is_last = all(first in (0, token) for first, _ in ends), all(last == token for _, last in ends)
+    return IS_PRESENT * (token in waiters.placeholders) | IS_FIRST * is_first | IS_LAST * is_last
+
+
+def _awaited_keys(named: object, argv: list[bytes], database: int) -> Footprint:
+    return Footprint([(database, key) for key in parse_blocking(argv[5:]).keys])
+
+
+@_internal(
+    "REDRAFT WAIT-SHARE", -8, "write admin", footprint=_awaited_keys, level=SHARED_WAITS,
+    summary="Like WAIT-ADD, for a placeholder that stands for any number of commands",
+)  # fmt: skip
+def wait_share(context: Context, argv: list[bytes]) -> list[bytes]:
+    return _add(context, argv, is_shared=True)
+
+
+@_internal(
+    "REDRAFT WAIT-ADD", -8, "write admin", footprint=_awaited_keys,
     summary="Add a placeholder unless it exists, and return its stream ids: <token> <began-ms or 0> <node> <command>",
 )  # fmt: skip
 def wait_add(context: Context, argv: list[bytes]) -> list[bytes]:
+    return _add(context, argv, is_shared=False)
+
+
+def _add(context: Context, argv: list[bytes], *, is_shared: bool) -> list[bytes]:
     token, began_ms, node = map(parse.positive, argv[2:5])
     call = parse_blocking(argv[5:])
     in_group, resolved = call.group is not None, call.argv
@@ -58,12 +86,15 @@ def wait_add(context: Context, argv: list[bytes]) -> list[bytes]:
         resolved = parse_read(context, call.argv, in_group=in_group).argv
     keyspace = context.keyspace
     existing = keyspace.waiters.by_token.get(token)
-    if existing is None or existing.keys != call.keys:  # a migration may have brought more of its keys here
+    # A migration may have brought more of its keys here.
+    if existing is None or existing.keys != call.keys or existing.is_shared < is_shared:
         keyspace.remove_waiter(token)
         began_ms = min(began_ms or context.now_ms, context.now_ms)
-        keyspace.add_waiter(
-            Waiter(token, context.database, call.keys, resolved, call.type_name, 0, in_group, False, began_ms, node)
+        waiter = Waiter(
+            token, context.database, call.keys, resolved, call.type_name, 0, in_group, False, began_ms, node
         )
+        waiter.is_shared = is_shared
+        keyspace.add_waiter(waiter)
     if call.claim_ms is not None:
         keyspace.waiters.watch_claims(keyspace.waiters.by_token[token])
     context.served.append((token, REGISTERED))

@@ -7,6 +7,7 @@ A placeholder's element stays in the key until its node has popped it. Meanwhile
   the first, and the leader finds the others (`woken_with`).
 * The elements that the queue will take are *reserved*: a new blocking command ignores the key unless there is a
   surplus. If it always had to queue, busy consumers would never let the queue drain, and each pop would cost a round.
+  A placeholder that stands for several commands leaves no surplus.
 
 Each consumer group of a stream has its own order. XREAD neither delays others nor is delayed.
 """
@@ -138,7 +139,7 @@ def is_reserved(context: Context, key: bytes, call: BlockingCall, token: int, be
         if waiter.token == token or 0 < began_ms < waiter.began_ms:
             break
         reserved += parse_blocking(waiter.argv).demand
-        if not _can_supply(context, value, call, reserved):
+        if waiter.is_shared or not _can_supply(context, value, call, reserved):
             return True
     return False
 

@@ -63,6 +63,8 @@ class Waiter(msgspec.Struct, array_like=True):
     """The time on the replicated clock when the client started waiting."""
     node: int = 0
     """For a placeholder, the client's node; otherwise 0."""
+    is_shared: bool = False
+    """Whether it is a placeholder for any number of commands. From feature level 32."""
 
     @property
     def consumes(self) -> bool:
@@ -229,6 +231,13 @@ class Waiters(msgspec.Struct, eq=False):
             for places in map(queue.__getitem__, lanes)
         ]
         return map(itemgetter(2), tails[0] if len(tails) == 1 else merge(*tails))
+
+    def ends(self, db_key: DbKey) -> tuple[int, int]:
+        """The tokens of a key's first placeholder and of its last consumer; 0 for none."""
+        lanes = self.by_key.get(db_key, {}).items()
+        first = min([places[0] for lane, places in lanes if lane.are_placeholders], default=None)
+        last = max([places[-1] for lane, places in lanes if lane.after is None], default=None)
+        return first[2].token if first else 0, last[2].token if last else 0
 
     def in_order(self) -> list[Waiter]:
         """All waiters, in FIFO order."""

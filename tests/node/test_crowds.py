@@ -232,7 +232,7 @@ def test_connections_add_nothing_to_reports_and_periodic_work(line):
     assert_same_costs(fleet, grow, [report, sample, visit])
 
 
-@pytest.mark.parametrize("sharing", ["shared", "private"])
+@pytest.mark.parametrize("sharing", ["both", "private"])
 def test_simultaneous_arrivals_and_timeouts_are_spread_over_ticks(sharing):
     (fleet, world), size = cluster("leader"), 3 * REMOVALS_PER_TICK
     waiters = world.node.shards[0].shard.keyspace.waiters

@@ -83,13 +83,22 @@ class WakeupRound(QueueRound):
     """A round whose consumers block without a timeout. There is an element for each, so all must be answered."""
 
     def start(self) -> None:
-        for _ in range(self._random.randint(1, 3)):
+        for _ in range(self._random.choice((1, 2, 3, 8))):  # the consumers of one node share their placeholders
             self._spawn(self._consume)
             self._spawn(self._produce)
+            if self._random.random() < 0.3:
+                self._spawn(self._poll)
 
     def _consume(self, client: ScriptedClient) -> Script:
         if self._connect(client):
             yield from self._call(client, ("BLPOP", *self._keys, 0), Transfer(tuple(self._keys), EXTERNAL))
+
+    def _poll(self, client: ScriptedClient) -> Script:
+        """Join the consumers for a short time, and then make up for the element that this may have taken."""
+        if self._connect(client):
+            pop = ("BLPOP", *self._keys, self._random.choice((0.001, 0.02, 0.3)))
+            yield from self._call(client, pop, Transfer(tuple(self._keys), EXTERNAL))
+        yield from self._produce(client)
 
     def _produce(self, client: ScriptedClient) -> Script:
         yield self._random.randint(0, 10 * self._pause_ns)

@@ -8,7 +8,9 @@ import pytest
 
 from redraft.ids import NO_NODE
 from redraft.keyspace.key_set import KeySet
+from redraft.levels import NEWEST
 from redraft.node.transactions.blocking.notifier import Notifier
+from redraft.node.transactions.blocking.operation import MAX_WAITS
 from redraft.slots import key_slot
 from support.cross_shard import LAYOUTS, A, B, C, D, key_in, prepared, sharded_fleet
 from support.fleet import RAFT_TICK_MS, Fleet, say
@@ -64,6 +66,8 @@ SCENARIOS = [
     f"BLPOP {A} {B} 0; MULTI, RPUSH {B} 1, DEL {B}, EXEC; SELECT 1, RPUSH {B} 2; SWAPDB 0 1",
     f"BLPOP {A} {B} 0, PING; RPUSH {B} 1, BLPOP {B} 0; RPUSH {B} 2",
     f"BLPOP {A} {B} 0; BLPOP {B} {A} 0; BLPOP {B} 0; MULTI, RPUSH {A} 1, RPUSH {B} 2 3, EXEC",
+    f"BLPOP {A} {B} 0; BLPOP {B} {A} 0; BLPOP {A} {B} 0; BLPOP {A} {B} 0; BLPOP {B} 0; BLPOP {A} {B} 0; SET {A} x;"
+    f"BLPOP {A} {B} 0; DEL {A}; MULTI, RPUSH {A} 1 2, RPUSH {B} 3, EXEC; RPUSH {B} 4 5 6 7, BLPOP {B} 0",
     f"BLMPOP 0 2 {A} {B} RIGHT COUNT 2; BLMPOP 0 2 {C} {B} LEFT COUNT 5; RPUSH {B} 1 2 3 4",
     f"BZPOPMIN {A} {B} 0; BLPOP {B} {C} 0; BZPOPMAX {C} {B} 0; BZMPOP 0 2 {D} {B} MIN; ZADD {B} 1 a 2 b 3 c",
     f"BLMOVE {A} {B} LEFT LEFT 0; BRPOPLPUSH {B} {C} 0; BLPOP {C} 0; RPUSH {A} 1; DBSIZE",
@@ -113,6 +117,50 @@ def mixed_waiters(fleet):
 def assert_served_in_order(fleet, waiters):
     run(fleet, f"RPUSH {B} 0 1 2 3 4 5 6")
     assert b"".join(elements(waiters)) == b"0123456"
+    assert not has_waiters(fleet)
+
+
+@pytest.mark.parametrize("event", ["", "migration", "old level"])
+def test_workers_with_the_same_keys_share_placeholders_and_keep_their_order(fleet, event, monkeypatch):
+    if event == "old level":
+        monkeypatch.setattr("redraft.node.transactions.blocking.waits.SHARED_WAITS", NEWEST + 1)
+    waiters = [block(fleet, f"BLPOP {keys} 0") for keys in [f"{A} {B}", f"{B} {A}"] * 2 + [B] + [f"{A} {B}"] * 3]
+    waiters.pop(0).hang_up()
+    if event == "migration":
+        run(fleet, f"REDRAFT MOVE {key_slot(B.encode())} 3")
+        finish_moves(fleet)
+    fleet.pass_time(RAFT_TICK_MS)
+    leaders = [shard for shard in shards(fleet) if shard.raft.leader]
+    assert max(len(shard.keyspace.waiters) for shard in leaders) == (7 if event == "old level" else 3)
+    assert_served_in_order(fleet, waiters)
+
+
+@pytest.mark.parametrize("delay", range(10))
+@pytest.mark.parametrize("ending", ["push", "close"])
+def test_a_worker_that_joins_a_placeholder_while_it_ends_is_still_served(ending, delay):
+    fleet = sharded_fleet("remote")
+    first, second = block(fleet, f"BLPOP {A} {B} 0", 3), connect(fleet, 3)
+    second.ask(f"BLPOP {A} {B} 0")
+    tick(fleet, delay)
+    if ending == "push":
+        run(fleet, f"RPUSH {A} 1")
+    else:
+        first.hang_up()
+    fleet.settle()
+    run(fleet, f"RPUSH {B} 2")
+    assert elements([first, second]) == ([b"1", b"2"] if ending == "push" else [b"2"])
+    assert not has_waiters(fleet)
+
+
+def test_workers_that_arrive_together_drain_more_than_one_try_serves(fleet):
+    size = MAX_WAITS + 10
+    run(fleet, f"RPUSH {B} " + " ".join(map(str, range(size))))
+    workers = [connect(fleet, 3) for _ in range(2 * size)]
+    for worker in workers:
+        worker.ask(f"BLPOP {A} {B} 0")
+    fleet.settle()
+    run(fleet, f"RPUSH {A} " + " ".join(map(str, range(size, 2 * size))))
+    assert [*map(int, elements(workers))] == [*range(2 * size)]
     assert not has_waiters(fleet)
 
 
@@ -228,9 +276,9 @@ def test_idle_waiters_log_nothing_and_one_element_wakes_one():
     statistics = fleet[1].node.transactions.statistics
     fleet.pass_time(3000)
     run(fleet, f"RPUSH {C} 1")
-    assert (statistics.commits, statistics.batches) == (6, 6)
+    assert (statistics.commits, statistics.batches) == (3, 6)  # the first two log a placeholder, which all share
     run(fleet, f"RPUSH {C} 2 3 4")
-    assert (statistics.commits, statistics.batches) == (9, 7)
+    assert (statistics.commits, statistics.batches) == (4, 7)
     assert elements(waiters) == [b"1", b"2", b"3", b"4"]
 
 
@@ -312,8 +360,8 @@ def test_a_push_stays_behind_a_starved_request_while_slow_waiters_run(monkeypatc
     waits, timeout_ms = fleet[3].node.transactions.waits, fleet[1].node.settings.election_timeout
     deliver = waits.on_wake
     monkeypatch.setattr(waits, "on_wake", wakes.append)
-    for key in [B] * 6 + [A]:
-        block(fleet, f"BLPOP {key} {key_in(2, key)} 0", 3)
+    for number, key in enumerate([B] * 6 + [A]):
+        block(fleet, f"BLPOP {key} {key_in(2, f'own{number}:')} 0", 3)
 
     def serve(count):
         for _ in range(count):

@@ -70,6 +70,7 @@ SCENARIOS = {
         Scenario(recovery.deposed_witness, (0,), nodes=3),
         Scenario(waiters.waiter_priority),
         Scenario(waiters.waiter_order),
+        Scenario(waiters.shared_placeholders, (0,)),
         Scenario(waiters.busy_queues),
         Scenario(waiters.departed_waiter),
         Scenario(waiters.migrating_waiter, (0,)),

@@ -56,6 +56,29 @@ def waiter_order(driver: Driver) -> None:
         driver.run(50)
 
 
+def shared_placeholders(driver: Driver) -> None:
+    """Workers with the same keys keep their order among other waiters, also when some leave or a leader changes."""
+    random = driver.random
+    for _ in range(3):
+        keys, waiters = driver.keys(1, 2, 3), []
+        for _ in range(10):
+            node = random.choice((COORDINATOR, COORDINATOR, COORDINATOR, *NODES))
+            named = random.sample(keys, 3) if random.random() < 0.8 else keys[:1]
+            waiters.append(driver.send(node, ("BLPOP", *named, 0)))
+            driver.run(50)
+        for _ in range(random.randint(0, 3)):
+            waiters.pop(random.randrange(len(waiters))).connection.leave()
+        if random.random() < 0.5:
+            driver.call(1, "REDRAFT", "TRANSFER-SHARD", 2, random.choice(NODES))
+        driver.run(500)
+        pushed = 0
+        while pushed < len(waiters):
+            batch = min(random.randint(1, 5), len(waiters) - pushed)
+            driver.send(random.choice(NODES), ("RPUSH", keys[0], *range(pushed, pushed + batch))).result()
+            pushed += batch
+        expect([int(each.result()[1]) for each in waiters], [*range(pushed)], "waiters are served out of order")
+
+
 def busy_queues(driver: Driver) -> None:
     """One of many queues is always reserved. A command on all of them neither starves nor sees an element."""
     random = driver.random

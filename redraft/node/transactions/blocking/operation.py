@@ -1,23 +1,24 @@
-"""One try of a cross-shard blocking command: it returns data, or leaves a placeholder in each shard."""
+"""One try of a group of cross-shard blocking commands: it pops for each in turn, and registers the rest."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping
-from dataclasses import dataclass, field
 from functools import partial
+from itertools import islice
+from typing import NamedTuple
 
 from redraft.commands.blocking_calls import BlockingCall
 from redraft.commands.command import Command, Reply
 from redraft.commands.lock_keys import keys_of
-from redraft.commands.placeholders import removal
+from redraft.commands.placeholders import IS_FIRST, IS_LAST, IS_PRESENT, removal
 from redraft.error_codes import UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.keyspace.key_set import KeySet
 from redraft.node.base.slot_map import SlotMap
-from redraft.node.base.timers import Timer
 from redraft.node.sessions.pause import changes_data
 from redraft.node.sessions.session import NO_REPLY, Session
+from redraft.node.transactions.blocking.groups import ALL_SHARDS, Layout, Wait, WaitGroup
 from redraft.node.transactions.client_operations import SPECULATIVE_WEIGHT
 from redraft.node.transactions.execution import Execution, UnitState
 from redraft.node.transactions.footprint import shards_of
@@ -25,71 +26,68 @@ from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.prediction.calls import ShardCalls
 from redraft.resp.reply import NIL_ARRAY
 
+MAX_WAITS = 128
+"""One try serves no more than this."""
 WEIGHT_PER_KEY = 10
 """A try may test a key, pop from it and add a placeholder, first speculatively and then through the log."""
+WEIGHT_PER_WAIT = 5
 
 
-@dataclass(slots=True)
-class Wait:
-    """A blocking command, from its arrival until its reply."""
+class Registration(NamedTuple):
+    """The placeholders that stand for the waits which have got nothing."""
 
-    session: Session
-    database: int
-    command: Command
-    argv: list[bytes]
+    group: WaitGroup
+    """The group that was tried, or the one that they join."""
     call: BlockingCall
-    """What each try executes. Unlike in `argv`, `$` is resolved once it has blocked."""
-    token: int
-    began_ms: int
-    """When it first blocked, on the replicated clock; 0 before that."""
-    shards: set[int] = field(default_factory=set)
-    """The shards that may have a placeholder."""
-    operation: TryOperation | None = None
-    """The try in progress."""
-    needs_retry: bool = False
-    """Whether it was woken during that try."""
-    early_reply: Reply = NO_REPLY
-    """The reply after a timeout or CLIENT UNBLOCK, unless that try returns data."""
-    is_interrupted: bool = False
-    """Whether it was ended by CLIENT UNBLOCK, the end of the client's input, or shutdown."""
-    timer: Timer | None = None
-    took_ns: int = 0
-    """The execution time of the last try."""
-
-    @property
-    def is_cancelled(self) -> bool:
-        """Whether nothing may be popped for it any more. However short its timeout, a command gets one try."""
-        has_timed_out = self.began_ms > 0 and self.early_reply is not NO_REPLY
-        return has_timed_out or self.is_interrupted or self.session.closed or self.session.killed
+    """With `$` resolved."""
+    time_ms: int
+    layout: Layout
+    is_shared: bool
 
 
 class TryOperation(Operation):
-    """Updates the wait, and calls `on_end` with the client's reply, or with NO_REPLY if it has to keep waiting."""
+    """Calls `on_end` with itself. Its session only collects the log indexes of its writes."""
 
-    def __init__(self, wait: Wait, node: NodeId, on_end: Callable[[Wait, Reply], None]) -> None:
-        super().__init__(wait.session)
+    def __init__(
+        self,
+        session: Session,
+        group: WaitGroup,
+        ahead: WaitGroup | None,
+        node: NodeId,
+        on_end: Callable[[TryOperation], None],
+    ) -> None:
+        """A new group joins the one `ahead` if no other waiter stands between them."""
+        super().__init__(session)
         self.is_speculative = True
-        self.declares_no_writes = not changes_data(wait.command)
-        self.weight = SPECULATIVE_WEIGHT + WEIGHT_PER_KEY * len(wait.call.keys)
-        self.serves_waiter = wait.began_ms > 0
-        self._wait = wait
+        self.declares_no_writes = not changes_data(group.command)
+        self.weight = SPECULATIVE_WEIGHT + WEIGHT_PER_KEY * len(group.call.keys)
+        self.weight += WEIGHT_PER_WAIT * min(len(group.waits), MAX_WAITS)
+        self.serves_waiter = group.began_ms > 0
+        self.group = group
+        self._ahead = ahead
         self._node = node
         self._on_end = on_end
-        self._state = UnitState()
-        self._reply: Reply = NO_REPLY
-        self._removed_from: set[int] = set()
-        self._registration: tuple[BlockingCall, int, set[int]] | None = None
-        """The call with `$` resolved, the time and the shards, if the last run added placeholders."""
+        self.error: CommandError | None = None
+        """The reply to all its waits."""
+        self.visited: dict[Wait, UnitState] = {}
+        """The waits that any run has reached."""
+        self.stale_shards: set[int] = set()
+        """Those of the group that a registration answers."""
+        self._reset()
 
-    @property
-    def may_have_popped(self) -> bool:
-        """Whether the last run found data, so that the wait cannot end before this operation does."""
-        return self._reply is not NO_REPLY
+    def _reset(self) -> None:
+        self.replies: dict[Wait, Reply] = {}
+        self.registration: Registration | None = None
+        self.removed_from: set[int] = set()
+        self._layout: Layout = {}
+        self._popped_from: set[int] = set()
+        self._empty: set[bytes] = set()
+        self._places: dict[int, int] = {}
 
     def plan(self, slot_map: SlotMap) -> None:
-        wait = self._wait
-        self.shards = set() if self._is_void() else {*shards_of(slot_map, wait.command, wait.call.argv)}
-        named = keys_of([(wait.command, wait.call.argv, wait.database)] if self.shards else ())
+        group = self.group
+        self.shards = set() if self._is_void() else {*shards_of(slot_map, group.command, group.call.argv)}
+        named = keys_of([(group.command, group.call.argv, group.database)] if self.shards else ())
         self.keys = KeySet(writes=named.names())  # it changes their waiters
 
     @property
@@ -97,89 +95,139 @@ class TryOperation(Operation):
         return super().kind, TryOperation  # a push in the same batch would not know of its placeholder
 
     def _is_void(self) -> bool:
-        return self._state.refusal is not None or self._wait.is_cancelled
+        return self.error is not None or not self.group.waits
 
     def run(self, execution: Execution) -> None:
-        self._reply, self._registration = NO_REPLY, None
-        if not self._is_void():
-            reply = execution.run_unit(self._state, partial(self._try, execution))
-            self._reply = NO_REPLY if execution.is_predicting else reply
+        self._reset()
+        if self._is_void() or not self.shards:
+            return
+        group = self.group
+        self.stale_shards |= group.stale_shards  # the locks cover whatever has caused these wake-ups
+        group.stale_shards.clear()
+        for index, key in enumerate(group.call.keys):
+            self._layout.setdefault(execution.shard_of(key), []).append(index)
+        replies = {}
+        for wait in islice(group.waits, MAX_WAITS):
+            state = self.visited.get(wait) or self.visited.setdefault(wait, UnitState())
+            if wait.is_cancelled:
+                continue
+            reply = state.refusal or execution.run_unit(state, partial(self._try, execution, wait))
+            if reply is NO_REPLY or reply is None:  # None ends a prediction
+                break
+            replies[wait] = reply
+        self.replies = {} if execution.is_predicting else replies
 
-    def _try(self, calls: Execution) -> Reply:
-        wait = self._wait
-        by_shard: dict[int, list[int]] = {}
-        for index, key in enumerate(wait.call.keys):
-            by_shard.setdefault(calls.shard_of(key), []).append(index)
+    def _try(self, calls: Execution, wait: Wait) -> Reply:
+        group, was_any_empty = self.group, bool(self._empty)
         try:
-            reply = self._take(calls)
+            reply = self._take(calls, wait)
+            if reply is NO_REPLY and was_any_empty:  # a waiter that was served meanwhile may have moved an element here
+                self._empty.clear()
+                reply = self._take(calls, wait)
         except CommandError as error:
             reply = error.with_traceback(None)
         if reply is NO_REPLY:
-            self._register(calls, by_shard)
-        else:
+            self._register(calls)
+        elif wait is next(reversed(group.waits)):
             # The other placeholders are withdrawn later, so a pop from the first key needs no prepare step.
-            self._removed_from = wait.shards & by_shard.keys() & calls.used.keys()
-            for shard in sorted(self._removed_from):
-                keys = [wait.call.keys[index] for index in by_shard[shard]]
-                calls.call(shard, wait.database, removal(wait.token, keys, retries=False))
+            self.removed_from = group.layout.keys() & self._layout.keys() & calls.used.keys()
+            for shard in sorted(self.removed_from):
+                calls.call(shard, group.database, removal(group.token, self._keys_in(shard), retries=False))
         return reply
 
-    def _take(self, calls: Execution) -> Reply:
+    def _keys_in(self, shard: int) -> list[bytes]:
+        return [self.group.call.keys[index] for index in self._layout[shard]]
+
+    def _take(self, calls: Execution, wait: Wait) -> Reply:
         """Pop from the first key that has data, or read all streams. Returns NO_REPLY if there is nothing."""
-        wait, call = self._wait, self._wait.call
-        wait.took_ns = 0
-        usable = (index for index in range(len(call.keys)) if not self._skips(calls, index))
-        for indexes in [list(usable)] if call.reads_streams else ([index] for index in usable):
-            if not indexes:
-                break
-            reply, took_ns = calls.run_step(wait.session, wait.command, call.restricted_to(indexes), wait.database)
-            wait.took_ns += took_ns
-            if reply is not None and reply is not NIL_ARRAY:
-                return reply
+        call, wait.took_ns = wait.call, 0
+        if call.reads_streams:
+            usable = [index for index in range(len(call.keys)) if not self._skips(calls, call, index)]
+            return self._execute(calls, wait, usable) if usable else NO_REPLY
+        for index, key in enumerate(call.keys):
+            if key in self._empty:
+                continue
+            shard = calls.shard_of(key)
+            is_first = self._is_first(calls, shard)
+            if is_first or not self._skips(calls, call, index):
+                reply = self._execute(calls, wait, [index])
+                if reply is not NO_REPLY and not (
+                    is_first and isinstance(reply, CommandError) and self._skips(calls, call, index)
+                ):
+                    self._popped_from.add(shard)
+                    return reply
+            self._empty.add(key)
         return NO_REPLY
 
-    def _skips(self, calls: ShardCalls, index: int) -> bool:
-        call = self._wait.call
-        reply = self._call(calls, calls.shard_of(call.keys[index]), b"WAIT-SKIPS", call.restricted_to([index]))
+    def _execute(self, calls: Execution, wait: Wait, indexes: list[int]) -> Reply:
+        group = self.group
+        reply, took_ns = calls.run_step(wait.session, group.command, wait.call.restricted_to(indexes), group.database)
+        wait.took_ns += took_ns
+        return NO_REPLY if reply is None or reply is NIL_ARRAY else reply
+
+    def _is_first(self, calls: ShardCalls, shard: int) -> bool:
+        """Whether nothing in a shard can be reserved for other waiters. One question then serves all waits."""
+        if self._ahead is not None:
+            return self._place(calls, shard, self._ahead) & (IS_FIRST | IS_PRESENT) == IS_FIRST
+        is_bulk = self.group.is_shared or len(self.group.waits) > 1
+        return is_bulk and bool(self._place(calls, shard, self.group) & IS_FIRST)
+
+    def _place(self, calls: ShardCalls, shard: int, group: WaitGroup) -> int:
+        if shard not in self._places:
+            argv = [b"REDRAFT", b"WAIT-PLACE", b"%d" % group.token, *self._keys_in(shard)]
+            place = calls.call(shard, group.database, argv)
+            self._places[shard] = place if isinstance(place, int) else 0
+        return self._places[shard]
+
+    def _skips(self, calls: ShardCalls, call: BlockingCall, index: int) -> bool:
+        shard = calls.shard_of(call.keys[index])
+        reply = _call(calls, shard, b"WAIT-SKIPS", self.group, call.restricted_to([index]))
         if isinstance(reply, CommandError):
             raise reply
         return bool(reply == 1)
 
-    def _register(self, calls: ShardCalls, by_shard: dict[int, list[int]]) -> None:
-        call = self._wait.call if calls.table.follows_redis_8() else self._wait.call.as_blocked()
+    def _register(self, calls: ShardCalls) -> None:
+        group, ahead, layout = self.group, self._ahead, self._layout
+        if ahead is not None and ahead.waits and all(self._place(calls, each, ahead) & IS_LAST for each in layout):
+            group, layout, is_shared = ahead, {}, True
+            for index, key in enumerate(ahead.call.keys):
+                layout.setdefault(calls.shard_of(key), []).append(index)
+            shards = set() if ahead.is_shared else {*layout}
+        else:
+            is_shared, shards = group.is_shared or len(group.waits) > 1, {*layout}
+            if self._popped_from and layout == group.layout and ALL_SHARDS not in self.stale_shards:
+                shards &= self.stale_shards | self._popped_from
+        call = group.call if calls.table.follows_redis_8() else group.call.as_blocked()
         resolved = call.argv.copy()
-        for shard, indexes in by_shard.items():
-            local = call.as_placeholder(indexes)
-            ids = self._call(calls, shard, b"WAIT-ADD", [b"%d" % self._node, *local])
+        for shard in filter(shards.__contains__, layout):
+            arguments = [b"%d" % self._node, *call.as_placeholder(layout[shard])]
+            ids = _call(calls, shard, b"WAIT-SHARE" if is_shared else b"WAIT-ADD", group, arguments)
             if call.reads_streams and not calls.is_predicting:
-                for index, stream_id in zip(indexes, ids, strict=True):
+                for index, stream_id in zip(layout[shard], ids, strict=True):
                     if resolved[at := call.id_position(index)] != b"+":
                         resolved[at] = stream_id
-        self._registration = call._replace(argv=resolved), calls.time_ms, {*by_shard}
-
-    def _call(self, calls: ShardCalls, shard: int, subcommand: bytes, arguments: list[bytes]) -> Reply:
-        wait = self._wait
-        argv = [b"REDRAFT", subcommand, b"%d" % wait.token, b"%d" % wait.began_ms, *arguments]
-        return calls.call(shard, wait.database, argv)
+        self.registration = Registration(group, call._replace(argv=resolved), calls.time_ms, layout, is_shared)
 
     def refuse(self, errors: Mapping[int, str], only: Callable[[Command], bool] | None = None) -> None:
-        if only is not None and (self._wait.began_ms or not only(self._wait.command)):
+        if only is not None and (self.group.began_ms or not only(self.group.command)):
             return
         if refusing := self.shards & errors.keys():
-            self._state.refusal = CommandError(errors[min(refusing)])
+            self.error = CommandError(errors[min(refusing)])
 
     def complete(self, replies: list[bytes]) -> None:
-        wait = self._wait
-        if self._registration is not None:
-            wait.call, time_ms, wait.shards = self._registration
-            wait.began_ms = wait.began_ms or time_ms
-        elif self.may_have_popped and self._state.refusal is None:
-            wait.shards -= self._removed_from
-        self._on_end(wait, self._state.refusal or self._reply)
+        self._on_end(self)
 
     def fail(self, text: str) -> None:
-        if text == UNKNOWN_OUTCOME and not (self.may_have_popped and self._wait.call.consumes):
-            self._reply, self._wait.needs_retry = NO_REPLY, True  # only placeholders are in doubt
-            self.complete([])
+        if text == UNKNOWN_OUTCOME:  # the other waits have only their placeholders in doubt
+            self.replies = dict.fromkeys(self.replies if self.group.call.consumes else (), CommandError(text))
+            self.removed_from = set()
+            self.group.stale_shards.add(ALL_SHARDS)
         else:
-            self._on_end(self._wait, CommandError(text))
+            self._reset()
+            self.error = CommandError(text)
+        self._on_end(self)
+
+
+def _call(calls: ShardCalls, shard: int, subcommand: bytes, group: WaitGroup, arguments: list[bytes]) -> Reply:
+    argv = [b"REDRAFT", subcommand, b"%d" % group.token, b"%d" % group.began_ms, *arguments]
+    return calls.call(shard, group.database, argv)

@@ -5,27 +5,35 @@ being committed. The placeholders are removed afterwards.
 
 A wake-up is lost only with a link or a leader, and either loss makes the affected commands try again.
 
-Invariant: a wait has at most one operation, and is in `_waits` exactly while it blocks its session.
+Pops for the same keys that arrive while one of them has its first try form a group, and are tried together next.
+
+Invariants: a wait is in `_waits` and in its group exactly while it blocks its session; a group has at most one
+operation.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import OrderedDict
+from collections.abc import Callable, Hashable
 from functools import partial
 
 from redraft.commands import errors
-from redraft.commands.blocking_calls import parse_blocking
+from redraft.commands.blocking_calls import BlockingCall, parse_blocking
 from redraft.commands.command import Command, Reply
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId
+from redraft.levels import SHARED_WAITS
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.throttle import Throttle
 from redraft.node.replica.access.blocking import TOKEN_BITS
 from redraft.node.services import NodeServices
 from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.internal_sessions import new_internal_session
+from redraft.node.sessions.origin import Origin, SessionKind
 from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.node.shards.context import ShardContext
-from redraft.node.transactions.blocking.operation import TryOperation, Wait
+from redraft.node.transactions.blocking.groups import ALL_SHARDS, Wait, WaitGroup
+from redraft.node.transactions.blocking.operation import Registration, TryOperation
 from redraft.node.transactions.operation import Operation
 from redraft.node.transport.transaction_messages import TransactionMessage, Wake, Withdraw
 from redraft.resp.encoder import encode
@@ -47,8 +55,16 @@ class CrossShardWaits:
         self._registry = node.registry
         self._submit = submit
         self._send = send
-        self._waits: dict[int, Wait] = {}
-        self._by_session: dict[Session, Wait] = {}
+        self._waits: dict[Session, Wait] = {}
+        self._groups: dict[int, WaitGroup] = {}
+        """By token."""
+        self._starting: dict[Hashable, WaitGroup] = {}
+        """By signature, the group whose first try is in progress."""
+        self._next: dict[Hashable, WaitGroup] = {}
+        """The one that waits for the end of that try."""
+        self._latest: dict[Hashable, WaitGroup] = {}
+        """The one that has blocked last."""
+        self._session = new_internal_session(node.registry, SessionKind.NODE, Origin(node.id), 0)
         self._tries = Throttle(node.scheduler, TRIES_PER_TICK)
 
     def add_shard(self, shard_ctx: ShardContext) -> None:
@@ -67,9 +83,9 @@ class CrossShardWaits:
             return False
         if not call.consumes:
             began_ms = 0  # XREAD needs no queue position, and its first try resolves `$`
-        token = self._node.random.getrandbits(TOKEN_BITS) | 1
-        wait = Wait(session, session.database, command, argv, call, token, began_ms)
-        self._waits[token] = self._by_session[session] = wait
+        group = self._group_for(session, command, call, began_ms)
+        wait = self._waits[session] = Wait(session, argv, call, group)
+        group.waits[wait] = None
         blocked = Blocked(
             WaitKind.LEADER,
             on_timeout=partial(self._interrupt, wait, NIL_ARRAY),
@@ -81,19 +97,36 @@ class CrossShardWaits:
         if call.timeout_ms:
             deadline_ns = self._node.clock.monotonic_ns() + call.timeout_ms * 1_000_000
             wait.timer = self._registry.timers.at(deadline_ns, partial(self._end_early, wait, NIL_ARRAY))
-        self._try(wait)
+        self._start(group)
         return True
+
+    def _group_for(self, session: Session, command: Command, call: BlockingCall, began_ms: int) -> WaitGroup:
+        signature: Hashable = None
+        if self._node.table.level >= SHARED_WAITS and not (began_ms or call.reads_streams or call.has_destination):
+            signature = session.database, command.name, frozenset(call.keys), call.pops_left, call.demand
+            if signature in self._next:
+                return self._next[signature]
+        token = self._node.random.getrandbits(TOKEN_BITS) | 1
+        group = self._groups[token] = WaitGroup(token, session.database, command, call, signature, began_ms)
+        return group
+
+    def _start(self, group: WaitGroup) -> None:
+        if group.signature is not None and self._starting.setdefault(group.signature, group) is not group:
+            self._next[group.signature] = group
+        else:
+            self._try(group)
 
     def is_popping(self, session: Session) -> bool:
         """Whether a pop for a session is being committed, so that its wait can no longer be ended."""
-        wait = self._by_session.get(session)
-        return wait is not None and wait.operation is not None and wait.operation.may_have_popped
+        return session in self._waits and self._waits[session].may_have_popped
 
     def on_wake(self, message: Wake) -> None:
-        """Try a command again, or have its stale placeholder removed."""
-        if (wait := self._waits.get(message.token)) is not None:
-            self._try(wait, is_urgent=wait.call.consumes)  # a key is reserved for it
-        elif (shard := shard_index_of(message.group)) < len(self._node.shards):
+        """Try a group again, or have its stale placeholder removed."""
+        shard = shard_index_of(message.group)
+        if (group := self._groups.get(message.token)) is not None:
+            group.stale_shards.add(shard)
+            self._try(group, is_urgent=group.call.consumes)  # a key is reserved for it
+        elif shard < len(self._node.shards):
             self._withdraw(shard, message.token)
 
     def on_link_lost(self, peer: NodeId) -> None:
@@ -101,33 +134,81 @@ class CrossShardWaits:
         self._retry_in({each.shard_index for each in self._node.shards if each.shard.raft.leader_id == peer})
 
     def _retry_in(self, shards: set[int]) -> None:
-        for wait in self._waits.values():
-            if wait.shards & shards or (wait.operation is not None and wait.operation.shards & shards):
-                self._try(wait)
+        for group in self._groups.values():
+            if group.layout.keys() & shards or (group.operation is not None and group.operation.shards & shards):
+                group.stale_shards.add(ALL_SHARDS)
+                self._try(group)
 
-    def _try(self, wait: Wait, *, is_urgent: bool = False) -> None:
-        wait.needs_retry = wait.operation is not None
-        if wait.operation is None:
-            wait.operation = TryOperation(wait, self._node.id, self._on_tried)
-            if is_urgent:
-                self._submit(wait.operation)
-            else:
-                self._tries.run(partial(self._start_try, wait, wait.operation))
+    def _try(self, group: WaitGroup, *, is_urgent: bool = False) -> None:
+        if group.operation is not None:
+            return
+        ahead = None if group.began_ms else self._latest.get(group.signature)
+        group.operation = TryOperation(self._session, group, ahead, self._node.id, self._on_tried)
+        if is_urgent:
+            self._submit(group.operation)
+        else:
+            self._tries.run(partial(self._start_try, group.operation))
 
-    def _start_try(self, wait: Wait, operation: TryOperation) -> None:
-        if wait.token in self._waits and (blocked := wait.session.blocked) is not None and blocked.is_queued:
+    def _start_try(self, operation: TryOperation) -> None:
+        for wait in reversed(operation.group.waits):
+            if (blocked := wait.session.blocked) is None or not blocked.is_queued:
+                break
             blocked.is_queued = False
             self._registry.census.note(wait.session)
         self._submit(operation)
 
-    def _on_tried(self, wait: Wait, reply: Reply) -> None:
-        wait.operation = None
-        if reply is not NO_REPLY:
+    def _on_tried(self, operation: TryOperation) -> None:
+        group, written, operation.session.written = operation.group, operation.session.written, {}
+        for shard in operation.removed_from:
+            group.layout.pop(shard, None)
+        if operation.error is not None:
+            replies: dict[Wait, Reply] = dict.fromkeys(group.waits, operation.error)
+        else:
+            replies = operation.replies
+        for wait, reply in replies.items():
+            for shard_group, index in written.items():
+                wait.session.note_written(shard_group, index)
             self._finish(wait, reply)
-        elif wait.is_cancelled:
+        operation.replies = {}
+        for wait in operation.visited:
+            if wait.is_cancelled:
+                self._finish(wait, wait.early_reply)
+        if operation.registration is not None:
+            self._on_registered(group, operation.registration)
+        elif operation.error is None:
+            group.stale_shards |= {ALL_SHARDS} if operation.removed_from else operation.stale_shards
+        group.operation = None
+        if not group.waits:
+            self._end(group)
+        elif group.stale_shards or operation.registration is None:
+            self._try(group, is_urgent=group.call.consumes)
+        if (group.began_ms or not group.waits) and self._starting.get(group.signature) is group:
+            del self._starting[group.signature]
+            if group.signature in self._next:
+                self._start(self._next.pop(group.signature))
+
+    def _on_registered(self, group: WaitGroup, registration: Registration) -> None:
+        owner, is_first, waits = registration.group, not group.began_ms, group.waits
+        group.began_ms = group.began_ms or registration.time_ms
+        if owner is group or owner.token not in self._groups:
+            if owner is group:
+                group.call, group.layout = registration.call, registration.layout
+                group.is_shared |= registration.is_shared
+            else:  # those that it was to join have left meanwhile
+                group.stale_shards.add(ALL_SHARDS)
+            if is_first and group.signature is not None:
+                self._latest[group.signature] = group
+            for wait in waits if group.call.reads_streams else ():
+                wait.call = group.call
+        else:
+            owner.is_shared, group.waits = True, OrderedDict()
+            for wait in waits:
+                wait.group, owner.waits[wait] = owner, None
+            if group.stale_shards:
+                owner.stale_shards.add(ALL_SHARDS)
+                self._try(owner)
+        for wait in [each for each in waits if each.is_cancelled] if is_first else ():
             self._finish(wait, wait.early_reply)
-        elif wait.needs_retry:
-            self._try(wait, is_urgent=wait.call.consumes)
 
     def _interrupt(self, wait: Wait, reply: Reply) -> None:
         wait.is_interrupted = True
@@ -136,21 +217,32 @@ class CrossShardWaits:
     def _end_early(self, wait: Wait, reply: Reply) -> None:
         if wait.early_reply is NO_REPLY:
             wait.early_reply = reply
-        if wait.is_cancelled and not (wait.operation is not None and wait.operation.may_have_popped):
+        if wait.is_cancelled and not wait.may_have_popped:
             self._finish(wait, wait.early_reply)
 
     def _finish(self, wait: Wait, reply: Reply) -> None:
-        """End a wait. If its operation is still running, this is called again for any placeholders that it adds."""
-        for shard in sorted(wait.shards):
-            self._withdraw(shard, wait.token)
+        """End a wait, unless it has ended."""
+        if wait not in (group := wait.group).waits:
+            return
+        del group.waits[wait], self._waits[wait.session]
         if wait.timer is not None:
             wait.timer.cancel()
             wait.timer = None
-        if self._waits.pop(wait.token, None) is not None:
-            del self._by_session[wait.session]
-            self._count(wait.command, reply)
-            self._node.stats.recorder.record_speculated(wait.session, wait.command, wait.argv, wait.took_ns)
-            self._registry.unblock(wait.session, reply)
+        if not group.waits:
+            self._end(group)
+        self._count(group.command, reply)
+        self._node.stats.recorder.record_speculated(wait.session, group.command, wait.argv, wait.took_ns)
+        self._registry.unblock(wait.session, reply)
+
+    def _end(self, group: WaitGroup) -> None:
+        """Forget an empty group. A try that is still running ends it again, with any placeholders that it adds."""
+        for shard in sorted(group.layout):
+            self._withdraw(shard, group.token)
+        group.layout = {}
+        self._groups.pop(group.token, None)
+        for groups in self._next, self._latest:
+            if groups.get(group.signature) is group:
+                del groups[group.signature]
 
     def _count(self, command: Command, reply: Reply) -> None:
         """Count a call. Only an error needs to be encoded for that."""
@@ -167,6 +259,10 @@ class CrossShardWaits:
 
     def check(self) -> None:
         """Assert the invariants."""
-        for wait in self._waits.values():
-            assert wait.session.blocked is not None
-            assert wait.operation is not None or (wait.shards and not wait.needs_retry)
+        assert self._waits == {wait.session: wait for group in self._groups.values() for wait in group.waits}
+        assert all(session.blocked is not None for session in self._waits)
+        assert all(group.operation is not None for group in self._starting.values())
+        for group in self._groups.values():
+            assert group.waits
+            is_next = self._next.get(group.signature) is group and group.signature in self._starting
+            assert is_next or group.operation is not None or (group.layout and not group.stale_shards)
