@@ -108,9 +108,9 @@ class Comparison:
         self._earliest_ns = self._relapses_until_ns = 0
 
     def suspect(self) -> None:
-        """Start the rounds, unless they are running."""
-        node = self._node
-        if not self._is_running and len(node.config.raft.conf.voters) > 2 and node.config.metadata.level >= SLOW_NODES:
+        """Start the rounds, unless they are running, or this node is not one of at least three voters."""
+        node, voters = self._node, self._node.config.raft.conf.voters
+        if not self._is_running and len(voters) > 2 and node.id in voters and node.config.metadata.level >= SLOW_NODES:
             self._is_running = True
             node.scheduler.timers.at(self._earliest_ns, self._begin_round)
 

@@ -24,7 +24,7 @@ SPIN_SECONDS = 0.3
 """Several periods of a cgroup's CPU quota."""
 SPIN_ITERATIONS = 20_000
 """Some milliseconds of work without the GIL."""
-NAPS, NAP_SECONDS = 10, 0.1
+REST_SECONDS, NAP_SECONDS = 1.0, 0.1
 
 
 def probe_disk(directory: Path) -> Delay:
@@ -67,7 +67,8 @@ def _slowdown_at_work() -> float:
 
 def _slowdown_at_rest() -> float:
     """Long suspensions, as of a virtual machine, may miss the short period of work. They also prolong a sleep."""
-    began, began_cpu = time.monotonic(), time.process_time()
-    for _ in range(NAPS):
+    began, began_cpu, naps = time.monotonic(), time.process_time(), 0
+    while (elapsed := time.monotonic() - began) < REST_SECONDS:
         time.sleep(NAP_SECONDS)
-    return (time.monotonic() - began) / (NAPS * NAP_SECONDS + time.process_time() - began_cpu)
+        naps += 1
+    return elapsed / (naps * NAP_SECONDS + time.process_time() - began_cpu)

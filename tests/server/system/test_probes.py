@@ -37,6 +37,7 @@ def test_the_cpu_probe_counts_only_time_that_the_process_is_denied(monkeypatch, 
     monkeypatch.setattr(probes, "time", SimpleNamespace(**clocks))
     monkeypatch.setattr(probes, "hashlib", SimpleNamespace(pbkdf2_hmac=scheduler.work))
     assert probes.probe_cpu() == Delay(delay_ms, delay_ms)
+    assert scheduler.wall < 1.5 + late_seconds
 
 
 def test_the_disk_probe_does_not_wait_for_a_hung_fsync(monkeypatch, tmp_path):
