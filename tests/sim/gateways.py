@@ -104,6 +104,7 @@ class GatewayMachine(Machine):
         self.up, self.starting, self.inbox, self.ends = True, False, deque(), {}
         self._tick_waits = self._in_tick = self._background_waits = False
         self._timer_ns = self._next_raft_ns = 0
+        self.node.timing.ticker.start()
         self.keeper = GatewayLinkKeeper(self)
         self.keeper.poll()
         self.wake()

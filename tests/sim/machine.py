@@ -377,6 +377,7 @@ class Machine:
             return
         self._catch_up()  # startup may have replayed slow commands
         self._next_raft_ns = 0
+        node.timing.ticker.start()
         self._ask_raft_tick()
         self.keeper.poll()
         self.wake()

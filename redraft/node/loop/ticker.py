@@ -59,6 +59,10 @@ class RaftTicker:
     def _tick_ns(self) -> int:
         return self._node.settings.heartbeat_interval * 1_000_000
 
+    def start(self) -> None:
+        """Begin to detect pauses, which could otherwise go unnoticed until the first tick."""
+        self._schedule(self.next_ns)
+
     def tick(self) -> None:
         """Execute a tick. However long it takes, at least half an interval is left before the next."""
         began_ns, tick_ns = self._node.clock.monotonic_ns(), self._tick_ns

@@ -216,6 +216,7 @@ class Reactor:
 
     async def run(self) -> None:
         """Run ticks until `stopping` is set. Raises StorageError on a disk failure."""
+        self._ticker.start()
         try:
             is_busy = False
             while not self.stopping:

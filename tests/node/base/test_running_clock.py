@@ -76,3 +76,11 @@ def test_a_read_waits_for_the_next_leader_however_long_it_was_in_flight() -> Non
     fleet.kill(1)
     fleet.pass_time(2000)
     assert client.replies() == [7]
+
+
+def test_a_pause_before_the_first_raft_tick_does_not_count() -> None:
+    world = World()
+    world.node.timing.ticker.start()
+    began_ms = world.node.running.now_ms()
+    world.clock.ns += 10_000_000_000
+    assert world.node.running.now_ms() - began_ms <= 2 * world.node.settings.heartbeat_interval
