@@ -59,7 +59,7 @@ class Run:
                 continue
             assert (value.set if action == "set" else value.update)(field, content, DEFAULT) == (field not in model)
             if action == "expire":
-                value.set_deadline(field, deadline_ms := context.now_ms + random.randint(1, 9))
+                value.set_deadlines([field], deadline_ms := context.now_ms + random.randint(1, 9))
             model[field] = content, None if action == "set" else deadline_ms
         if not value:
             context.delete(key)

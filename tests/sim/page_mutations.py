@@ -28,4 +28,8 @@ PAGE_MUTATIONS = (
     _bug("stale-index-position", "the index keeps the old position of the member that fills a gap",
          ("values/paged/members.py", "index.add(_entry(last, position))", "index.add(_entry(last, end))"),
          aim="redis8"),
+    _bug("shared-packed-page-changed", "a write changes a packed leaf that a snapshot has",
+         (TREE, "items.copy(), self._epoch", "items, self._epoch")),
+    _bug("changed-group-not-counted", "a stream's totals miss the changes to a consumer group",
+         ("commands/stream_access.py", "stream.groups.changing(name)", "stream.groups[name]"), aim="stream-consumers"),
 )  # fmt: skip
