@@ -5,15 +5,12 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Hashable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from redraft.commands.blocking_calls import BlockingCall
 from redraft.commands.command import Command, Reply
 from redraft.node.base.timers import Timer
 from redraft.node.sessions.session import NO_REPLY, Session
-
-if TYPE_CHECKING:
-    from redraft.node.transactions.blocking.operation import TryOperation
+from redraft.node.transactions.operation import Operation
 
 ALL_SHARDS = -1
 Layout = dict[int, list[int]]
@@ -38,8 +35,10 @@ class WaitGroup:
     """Has the shards that may have a placeholder."""
     is_shared: bool = False
     """Whether its placeholders stand for any number of commands."""
-    operation: TryOperation | None = None
+    operation: Operation | None = None
     """The try in progress."""
+    replies: dict[Wait, Reply] = field(default_factory=dict)
+    """What its last run has found."""
     stale_shards: set[int] = field(default_factory=set)
     """The shards that expect it to register again, or `ALL_SHARDS`. Any of them makes it try again."""
 
@@ -70,4 +69,4 @@ class Wait:
     @property
     def may_have_popped(self) -> bool:
         """Whether the last run of a try found data, so that the wait cannot end before that try does."""
-        return self.group.operation is not None and self in self.group.operation.replies
+        return self in self.group.replies

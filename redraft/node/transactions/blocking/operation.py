@@ -76,12 +76,13 @@ class TryOperation(Operation):
         self._reset()
 
     def _reset(self) -> None:
-        self.replies: dict[Wait, Reply] = {}
+        self.group.replies = {}
         self.registration: Registration | None = None
         self.removed_from: set[int] = set()
         self._layout: Layout = {}
         self._popped_from: set[int] = set()
         self._empty: set[bytes] = set()
+        """The keys that have nothing for it. That lasts, since pops serve no other waiter."""
         self._places: dict[int, int] = {}
 
     def plan(self, slot_map: SlotMap) -> None:
@@ -115,15 +116,12 @@ class TryOperation(Operation):
             if reply is NO_REPLY or reply is None:  # None ends a prediction
                 break
             replies[wait] = reply
-        self.replies = {} if execution.is_predicting else replies
+        group.replies = {} if execution.is_predicting else replies
 
     def _try(self, calls: Execution, wait: Wait) -> Reply:
-        group, was_any_empty = self.group, bool(self._empty)
+        group = self.group
         try:
             reply = self._take(calls, wait)
-            if reply is NO_REPLY and was_any_empty:  # a waiter that was served meanwhile may have moved an element here
-                self._empty.clear()
-                reply = self._take(calls, wait)
         except CommandError as error:
             reply = error.with_traceback(None)
         if reply is NO_REPLY:
@@ -219,9 +217,10 @@ class TryOperation(Operation):
 
     def fail(self, text: str) -> None:
         if text == UNKNOWN_OUTCOME:  # the other waits have only their placeholders in doubt
-            self.replies = dict.fromkeys(self.replies if self.group.call.consumes else (), CommandError(text))
+            group = self.group
+            group.replies = dict.fromkeys(group.replies if group.call.consumes else (), CommandError(text))
             self.removed_from = set()
-            self.group.stale_shards.add(ALL_SHARDS)
+            group.stale_shards.add(ALL_SHARDS)
         else:
             self._reset()
             self.error = CommandError(text)

@@ -143,11 +143,11 @@ class CrossShardWaits:
         if group.operation is not None:
             return
         ahead = None if group.began_ms else self._latest.get(group.signature)
-        group.operation = TryOperation(self._session, group, ahead, self._node.id, self._on_tried)
+        group.operation = operation = TryOperation(self._session, group, ahead, self._node.id, self._on_tried)
         if is_urgent:
-            self._submit(group.operation)
+            self._submit(operation)
         else:
-            self._tries.run(partial(self._start_try, group.operation))
+            self._tries.run(partial(self._start_try, operation))
 
     def _start_try(self, operation: TryOperation) -> None:
         for wait in reversed(operation.group.waits):
@@ -161,15 +161,12 @@ class CrossShardWaits:
         group, written, operation.session.written = operation.group, operation.session.written, {}
         for shard in operation.removed_from:
             group.layout.pop(shard, None)
-        if operation.error is not None:
-            replies: dict[Wait, Reply] = dict.fromkeys(group.waits, operation.error)
-        else:
-            replies = operation.replies
+        replies = group.replies if operation.error is None else dict.fromkeys(group.waits, operation.error)
         for wait, reply in replies.items():
             for shard_group, index in written.items():
                 wait.session.note_written(shard_group, index)
             self._finish(wait, reply)
-        operation.replies = {}
+        group.replies = {}
         for wait in operation.visited:
             if wait.is_cancelled:
                 self._finish(wait, wait.early_reply)
