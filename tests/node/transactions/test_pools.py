@@ -60,7 +60,7 @@ def test_a_shard_is_redundant_only_while_all_its_replicas_are_reachable():
 @pytest.mark.parametrize("wait_ms", [200, 2000])
 def test_a_half_closed_client_waits_for_contended_keys_only_briefly(wait_ms):
     fleet, is_holding = sharded_fleet(), True
-    with mock.patch.object(LockSet, "acquire", lambda _: not is_holding):  # it renews its locks and makes no progress
+    with mock.patch.object(LockSet, "acquire", side_effect=lambda: not is_holding):  # it only renews its locks
         start(fleet, f"MSET {A} 0 {B} 0", node=2)
         fleet.settle()
     client = start(fleet, f"MSET {A} 1 {C} 1", "PING")
