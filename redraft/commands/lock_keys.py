@@ -25,6 +25,11 @@ Call = tuple[Command, list[bytes], int]
 
 _WRITE, _SESSION = Kind.DATA_WRITE, Kind.SESSION
 _PUSHES_LEFT = {"lpush": True, "lpushx": True, "rpush": False, "rpushx": False}
+_POPS = {
+    "lpop", "rpop", "lmpop", "blpop", "brpop", "blmpop", "xreadgroup",
+    "zpopmin", "zpopmax", "zmpop", "bzpopmin", "bzpopmax", "bzmpop",
+}  # fmt: skip
+_MOVES = {"lmove", "blmove", "rpoplpush", "brpoplpush"}
 
 
 def keys_of(calls: Iterable[Call]) -> KeySet:
@@ -58,6 +63,13 @@ def keys_of_run(command: Command, argvs: list[list[bytes]], database: int) -> Ke
         return keys_of([(command, argv, database) for argv in argvs])
     names = {(database, argv[1]) for argv in argvs}
     return KeySet(writes=names) if command.kind is _WRITE else KeySet(reads=names)
+
+
+def fed_by_run(command: Command, argvs: list[list[bytes]], database: int, written: set[DbKey]) -> set[DbKey]:
+    """Those of the keys `written` by calls of one command that may get data for a blocked client."""
+    if command.name in _MOVES:
+        return {(database, argv[2]) for argv in argvs}
+    return set() if command.name in _POPS else written
 
 
 def _name_of(scope: Scope) -> DbKey:

@@ -267,3 +267,20 @@ def test_serving_a_whole_crowd_across_shards_costs_the_same_for_each(name):
         return counts["call"] / size
 
     assert cost_of_each(400) < 1.2 * cost_of_each(100)
+
+
+@pytest.mark.parametrize("name", ["BRPOP", "BLMOVE", "BZMPOP"])
+def test_arriving_together_within_and_across_shards_costs_the_same_for_each(name):
+    def cost_of_each(size):
+        fleet, world = cluster("leader")
+        for number in range(size):
+            keys = (KEYS["both"] % TAGS["mixed"][number % 2]).replace("#", str(number))
+            world.connect().ask(COMMANDS[name].wait.format(keys=keys, seconds=0))
+            if number == 0:
+                fleet.settle()
+        with counting() as counts:
+            fleet.pass_time(2 * RAFT_TICK_MS)
+        assert len(world.node.shards[0].shard.keyspace.waiters) == size
+        return counts["call"] / size
+
+    assert cost_of_each(240) < 1.2 * cost_of_each(60)

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from redraft.ids import NO_NODE
-from redraft.keyspace.key_set import KeySet
+from redraft.keyspace.key_set import ONLY_POPS, KeySet
 from redraft.levels import NEWEST
 from redraft.node.transactions.blocking.notifier import Notifier
 from redraft.node.transactions.blocking.operation import MAX_WAITS
@@ -404,6 +404,29 @@ def test_watch_waits_for_the_waiter_behind_a_removed_placeholder(monkeypatch):
     tick(fleet, 1)
     assert say(fleet, watcher, "EXEC") == [b"OK", b"OK", b"QUEUED", [None]]
     assert elements([second]) == [b"1"]
+
+
+@pytest.mark.parametrize(
+    ("other", "elements", "locked"),
+    [
+        ("BLPOP {a} {own} 0", 0, []),
+        ("BLPOP {a} {own} 0", 2, [0, 1]),
+        ("BLMOVE {a} {own} LEFT LEFT 0", 0, []),
+        ("BLMOVE {a} {own} LEFT LEFT 0", 1, [0, 1, 2, 3]),
+        ("BLMOVE {own} {a} LEFT LEFT 0", 0, [0, 1, 2, 3]),
+    ],
+)
+def test_a_pop_locks_only_the_keys_of_the_waiters_that_it_may_affect(other, elements, locked, monkeypatch):
+    fleet, own = sharded_fleet("remote"), [f"{{{A}}}{number}" for number in range(4)]
+    monkeypatch.setattr(fleet[3].node.transactions.waits, "on_wake", lambda message: None)
+    block(fleet, f"BLPOP {A} {B} 0", 3)
+    for key in own:
+        block(fleet, other.format(a=A, own=key))
+    if elements:
+        run(fleet, f"RPUSH {A}" + " x" * elements)
+    keys = KeySet({ONLY_POPS}, {(0, A.encode())})
+    fleet[1].node.shards[0].locks.waiter_keys.add_linked(keys)
+    assert keys.names() == {ONLY_POPS, (0, A.encode()), *[(0, own[number].encode()) for number in locked]}
 
 
 def test_a_blocking_read_waits_for_a_prepared_transaction():

@@ -4,7 +4,7 @@ nothing extra while no transaction is running."""
 from __future__ import annotations
 
 from redraft.commands.command import Command
-from redraft.commands.lock_keys import keys_of, keys_of_run
+from redraft.commands.lock_keys import fed_by_run, keys_of, keys_of_run
 from redraft.commands.table import CommandTable
 from redraft.keyspace.key_set import KeySet, meet, prefixes_of
 from redraft.keyspace.undo_log import KeyspaceUndoLog
@@ -20,6 +20,8 @@ class PendingKeys:
     def __init__(self, shard: Shard, table: CommandTable) -> None:
         self._shard = shard
         self._table = table
+        self._fed: dict[int, set[DbKey]] = {}
+        """By the `id` of a batch, the keys to which its examined calls may add data."""
 
     def conflict_with(self, keys: KeySet) -> bool:
         """Whether a lock on these keys must wait. A proposed read precedes the lock holder's entries anyway."""
@@ -35,29 +37,39 @@ class PendingKeys:
         return False
 
     def written_among(self, names: set[DbKey]) -> set[DbKey]:
-        """Those of these keys that the commands name and may write."""
+        """Those of these keys that the commands name and may add data to."""
         found: set[DbKey] = set()
         for batch in self._shard.unapplied():
             if batch.items and not batch.is_exclusive:
-                found |= names & self._keys_of(batch).writes
+                keys = self._keys_of(batch)
+                found |= names & self._fed.get(id(batch), keys.writes)
         return found
 
     def _keys_of(self, batch: Batch) -> KeySet:
         keys = batch.keys = batch.keys or KeySet()
         first, start = batch.scanned
+        if not (first or start):
+            self._fed = {each: self._fed[each] for each in map(id, self._shard.unapplied()) if each in self._fed}
+            self._fed[id(batch)] = set()
+        fed = self._fed.get(id(batch), set())
         for run in batch.items[first:]:
             command, argvs, database, _ = run
             if start == len(argvs):
-                pass
+                added = KeySet()
             elif isinstance(command, Command):
-                keys.update(keys_of_run(command, argvs[start:], database))
+                added = keys_of_run(command, argvs[start:], database)
             elif isinstance(command, Transaction):
                 keys.reads.update(command.watched)
-                keys.update(self._look_up([(step.argv, step.database) for step in command.steps]))
+                added = self._look_up([(step.argv, step.database) for step in command.steps])
             elif isinstance(command, EffectReplay):
-                keys.update(self._look_up([(argv, database) for argv in argvs if argv]))
+                added = self._look_up([(argv, database) for argv in argvs if argv])
             else:
-                keys.update(keys_of(run.calls()[start:]))
+                added = keys_of(run.calls()[start:])
+            keys.update(added)
+            if isinstance(command, Command):
+                fed |= fed_by_run(command, argvs[start:], database, added.writes)
+            else:
+                fed |= added.writes
             start = 0
         batch.scanned = len(batch.items) - 1, len(batch.items[-1].argvs)
         return keys

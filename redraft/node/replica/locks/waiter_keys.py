@@ -8,16 +8,20 @@ moment that it has data until that command has run.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sized
 from itertools import product
 from typing import NamedTuple
 
 from redraft.commands.blocking_calls import parse_blocking
 from redraft.commands.lock_keys import keys_of
+from redraft.commands.reservations import MAX_WOKEN
 from redraft.commands.table import CommandTable
-from redraft.keyspace.key_set import KeySet
+from redraft.keyspace.cold.marker import Cold
+from redraft.keyspace.key_set import ONLY_POPS, KeySet
 from redraft.keyspace.waiters import DbKey, ListEnd, Waiter, Waiters
 from redraft.node.replica.locks.linked_keys import Group, LinkedKeys, count_down
 from redraft.shard.shard import Shard
+from redraft.values.stream import Stream
 
 MAX_EXAMINED_KEYS = 16
 """A follower assumes that among more awaited keys than this, one has data."""
@@ -75,10 +79,35 @@ class WaiterKeys:
         """Add the keys that are linked to these. A pop does not change its other sources, which are empty."""
         if not self._shard.keyspace.waiters.by_token:
             return
+        if ONLY_POPS in keys.reads and (sources := self._sources_of_next(keys.writes)) is not None:
+            keys.reads |= sources - keys.writes
+            return
         keys.reads = self.linked(keys.reads)
         if (linked := self.linked(keys.writes)) is not keys.writes:
             keys.writes |= linked & self._targets
             keys.reads |= linked - keys.writes
+
+    def _sources_of_next(self, popped: set[DbKey]) -> set[DbKey] | None:
+        """The keys of the waiters that may get the elements which these keys have now. None if they are many, or a
+        move or a consumer group is involved: all linked keys are then needed."""
+        self._refresh()
+        keyspace, found = self._shard.keyspace, {*popped}
+        for db_key in keyspace.waiters.by_key.keys() & self._with_data(popped):
+            for lane, places in keyspace.waiters.by_key[db_key].items():
+                if lane.are_placeholders or lane.type_name == Stream.type_name:
+                    continue
+                database = keyspace.databases[db_key[0]]
+                if isinstance(database.stored(db_key[1]), Cold) or not isinstance(
+                    value := database.peek(db_key[1]), Sized
+                ):
+                    return None
+                if (count := min(len(value), len(places))) > MAX_WOKEN:
+                    return None
+                for _, _, waiter in places[:count]:
+                    if parse_blocking(waiter.argv).has_destination:
+                        return None
+                    found |= source_keys(waiter)
+        return found if found.isdisjoint(self._targets) else None
 
     def may_change(self, key: DbKey) -> bool:
         """Whether serving a waiter may change a key."""

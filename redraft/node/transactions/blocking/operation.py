@@ -14,7 +14,7 @@ from redraft.commands.placeholders import IS_FIRST, IS_LAST, IS_PRESENT, removal
 from redraft.error_codes import UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.ids import NodeId
-from redraft.keyspace.key_set import KeySet
+from redraft.keyspace.key_set import ONLY_POPS, KeySet
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.sessions.pause import changes_data
 from redraft.node.sessions.session import NO_REPLY, Session
@@ -90,10 +90,13 @@ class TryOperation(Operation):
         self.shards = set() if self._is_void() else {*shards_of(slot_map, group.command, group.call.argv)}
         named = keys_of([(group.command, group.call.argv, group.database)] if self.shards else ())
         self.keys = KeySet(writes=named.names())  # it changes their waiters
+        if self.shards and not group.call.has_destination:
+            self.keys.reads.add(ONLY_POPS)
 
     @property
     def kind(self) -> Hashable:
-        return super().kind, TryOperation  # a push in the same batch would not know of its placeholder
+        # A push in the same batch would not know of its placeholder, and contradict `ONLY_POPS`.
+        return super().kind, TryOperation, self.group.call.has_destination
 
     def _is_void(self) -> bool:
         return self.error is not None or not self.group.waits
