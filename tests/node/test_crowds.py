@@ -204,9 +204,11 @@ def test_waiters_for_the_log_add_nothing_to_an_event(line, entry):
         f"WATCH {A} {B}",
         "HELLO 3, CLIENT TRACKING ON, GET k#",
         "BLPOP k# 1000, PING",
+        "CLIENT SETINFO LIB-NAME x, CLUSTER SLOTS",
     ],
 )
-def test_connections_add_nothing_to_reports_and_periodic_work(line):
+def test_connections_add_nothing_to_reports_and_periodic_work(line, monkeypatch):
+    monkeypatch.setattr("redraft.node.sessions.cluster_clients.REVIEW_INTERVAL_MS", 2 * RAFT_TICK_MS)
     (fleet, world), numbers = cluster("leader"), count()
     admin, history = world.connect(), History(world.node)
 

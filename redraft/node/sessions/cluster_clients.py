@@ -10,6 +10,8 @@ A connection that names no library affects only itself, or `redis-cli cluster sl
 
 from __future__ import annotations
 
+from itertools import takewhile
+
 from redraft.common.clock import Clock
 from redraft.node.sessions.peer_counts import PeerCounts
 from redraft.node.sessions.registry import SessionRegistry
@@ -40,10 +42,16 @@ class ClusterClients:
         """The fingerprints that this node keeps alive."""
         self._recent: set[bytes] = set()
         """The fingerprints that have asked for the topology since the last review."""
+        self._sessions: dict[bytes, dict[Session, None]] = {}
+        """The local connections that were found to have each fingerprint."""
+        self._found: dict[Session, bytes] = {}
+        self._unexamined_ms = 0
+        """The next review examines the connections from this time."""
         self._linked_ms = 0
         self._remote = PeerCounts("cluster-clients", queries, sync, lambda: self._reported)
         self._remote.added.subscribe(self._on_reported)
         sync.connected.subscribe(self._on_connected)
+        registry.session_closed.subscribe(self._forget)
 
     def on_topology_request(self, session: Session) -> None:
         """Record that a session has sent CLUSTER SLOTS, SHARDS or NODES."""
@@ -74,20 +82,50 @@ class ClusterClients:
     def _learn(self, fingerprint: bytes, since_ms: int) -> None:
         if not self._since_ms:
             self._schedule_review()
-        self._since_ms.setdefault(fingerprint, since_ms)
+        if fingerprint not in self._since_ms:
+            self._since_ms[fingerprint] = since_ms
+            self._unexamined_ms = min(self._unexamined_ms, since_ms)
 
     def _schedule_review(self) -> None:
         self._registry.timers.at(self._clock.monotonic_ns() + REVIEW_INTERVAL_MS * 1_000_000, self._review)
 
     def _review(self) -> None:
         """Report which fingerprints are in use here, and forget those that no node reports."""
-        used = self._recent.union(map(_fingerprint, filter(self._matches, self._registry.clients.values())))
+        self._examine()
+        used = self._recent.union(self._sessions)
         self._remote.report({each: int(each in used) for each in sorted(used ^ self._reported.keys())})
         self._reported, self._recent = dict.fromkeys(sorted(used), 1), set()
         for expired in self._since_ms.keys() - used - self._remote.totals.keys():
             del self._since_ms[expired]
         if self._since_ms:
             self._schedule_review()
+
+    def _examine(self) -> None:
+        """Update `_sessions` from the new connections, and from the first one that is known for each fingerprint. A new
+        one is examined twice, since it may have yet to log in and name its library."""
+        new = takewhile(
+            lambda each: each.details.connected_ms >= self._unexamined_ms, reversed(self._registry.clients.values())
+        )
+        for session in new:
+            self._classify(session)
+        self._unexamined_ms = self._clock.monotonic_ns() // 1_000_000 - REVIEW_INTERVAL_MS
+        for fingerprint, sessions in [*self._sessions.items()]:
+            while sessions and not (
+                _fingerprint(first := next(iter(sessions))) == fingerprint and self._matches(first)
+            ):
+                self._classify(first)
+
+    def _classify(self, session: Session) -> None:
+        self._forget(session)
+        if self._matches(session):
+            self._found[session] = _fingerprint(session)
+            self._sessions.setdefault(self._found[session], {})[session] = None
+
+    def _forget(self, session: Session) -> None:
+        if (fingerprint := self._found.pop(session, None)) is not None:
+            del self._sessions[fingerprint][session]
+            if not self._sessions[fingerprint]:
+                del self._sessions[fingerprint]
 
 
 def _fingerprint(session: Session) -> bytes:
