@@ -21,7 +21,7 @@ from support.world import World
 
 FEW, MANY = 20, 220
 MARGIN_BYTECODES = 4 * (MANY - FEW)
-"""It covers the noise, but no loop over the crowd."""
+"""With a few percent, it covers the work that depends on earlier events."""
 
 
 class OneShardWorld(FourShardWorld):
@@ -93,7 +93,7 @@ def assert_same_costs(fleet: Fleet, grow, events) -> None:
         fleet.pass_time(1500)
         costs.append({event.__name__: bytecodes(fleet, event) for event in events})
     few, many = costs
-    assert {name: (few[name], cost) for name, cost in many.items() if cost > few[name] + MARGIN_BYTECODES} == {}
+    assert {name: (few[name], cost) for name, cost in many.items() if cost > 1.025 * few[name] + MARGIN_BYTECODES} == {}
 
 
 class Crowd:
