@@ -49,7 +49,7 @@ RELAPSE_NS = 600 * SECOND_NS
 SUSPECT_PAUSE_NS, SLOW_PAUSE_NS, CLEARED_PAUSE_NS = SECOND_NS, 2 * SECOND_NS, 8 * SECOND_NS
 """The pause after a round while a suspicion lasts, while the node is slow, and at least before the next suspicion."""
 PEER_ROUNDS = 8
-"""A slow node asks its peers only once in this many rounds."""
+"""A slow node asks its peers only once in this many rounds, as long as their last answers confirm that it is slow."""
 PROBE_TIMEOUT_MS = 8000
 LATE_TICK_NS = 15_000_000
 LATE_WINDOW_NS, LATE_DIVISOR = 2 * SECOND_NS, 5
@@ -101,7 +101,8 @@ class Comparison:
         """The peers that were faster in the last round."""
         self._delays: dict[NodeId, Delay] = {}
         self._is_running = False
-        self._rounds = 0
+        self._rounds_alone = 0
+        """The number of rounds before a slow node asks its peers again."""
         self._score = 0
         """The number of good rounds that would end the suspicion or the slowness."""
         self._recovery_rounds = RECOVERY_ROUNDS
@@ -119,8 +120,10 @@ class Comparison:
         if node.disk.stalled_ms:  # it has no peers, and each probe would hang
             self._end_round()
             return
-        self._rounds += 1
-        asked = [node.id] if self.is_slow and self._rounds % PEER_ROUNDS else [node.id, *node.config.metadata.nodes]
+        if self.is_slow and self._rounds_alone:
+            asked, self._rounds_alone = [node.id], self._rounds_alone - 1
+        else:
+            asked, self._rounds_alone = [node.id, *node.config.metadata.nodes], PEER_ROUNDS - 1
         self._queries.ask(PROBE, self._cause, asked, self._on_answers, timeout_ms=PROBE_TIMEOUT_MS)
 
     def _on_answers(self, answers: dict[NodeId, Delay]) -> None:
@@ -130,11 +133,16 @@ class Comparison:
             self._on_round()
         self._end_round()
 
+    def _threshold_ms(self, peer: Delay) -> int:
+        """The own delay from which a peer counts as faster. A busy peer's wide bounds must not change the status."""
+        return RECOVERY_FACTOR * peer.least_ms if self.is_slow else SLOW_FACTOR * peer.most_ms
+
     def _judge(self, own_ms: int) -> None:
-        factor = RECOVERY_FACTOR if self.is_slow else SLOW_FACTOR
-        self.faster = [peer for peer, delay in self._delays.items() if factor * delay.most_ms <= own_ms]
-        now_ns = self._node.clock.monotonic_ns()
-        if own_ms < MIN_DELAYS_MS[self._cause] or not is_quorum(self._node.config.raft.conf, self.faster):
+        self.faster = [peer for peer, delay in self._delays.items() if self._threshold_ms(delay) <= own_ms]
+        now_ns, is_high = self._node.clock.monotonic_ns(), own_ms >= MIN_DELAYS_MS[self._cause]
+        if not (is_high and is_quorum(self._node.config.raft.conf, self.faster)):
+            if is_high:
+                self._rounds_alone = 0  # or one outlier at a peer would count for a whole recovery
             self._score = max(0, self._score - 1)
             if self.is_slow and not self._score:
                 self.is_slow, self._relapses_until_ns = False, now_ns + RELAPSE_NS

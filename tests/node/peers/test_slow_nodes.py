@@ -109,6 +109,31 @@ def test_a_brief_slowdown_or_a_wait_for_the_gil_moves_no_leader():
     assert (slow(fleet), leaders(fleet)) == ({}, [1, 1])
 
 
+def test_one_slow_probe_at_a_peer_does_not_count_as_a_recovery():
+    fleet = cluster(1)
+    set_disks(fleet, 1000, 1, 1)
+    wait(fleet, 8)
+    settled, peer = terms(fleet), fleet[3].node.process
+    peer.delays[DISK], probed = Delay(600, 600), peer.probes
+    while peer.probes == probed:
+        wait(fleet, 1)
+    peer.delays[DISK] = Delay()
+    wait(fleet, 25)
+    assert (slow(fleet), terms(fleet)) == ({1: DISK}, settled)
+
+
+@pytest.mark.parametrize(
+    ("delay", "expected"), [(Delay(0, 600), {1: DISK}), (Delay(600, 600), {})], ids=["busy", "slow"]
+)
+def test_a_slow_node_recovers_if_the_new_leader_is_slow_too_but_not_if_it_is_busy(delay, expected):
+    fleet = cluster(1)
+    set_disks(fleet, 1000, 1, 1)
+    wait(fleet, 8)
+    fleet[2].node.process.delays[DISK] = delay
+    wait(fleet, 40)
+    assert slow(fleet) == expected
+
+
 def test_a_relapse_doubles_the_time_to_recover():
     fleet, seconds = cluster(1), []
     for _ in range(2):
