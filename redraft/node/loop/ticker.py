@@ -110,7 +110,7 @@ class RaftTicker:
         if passed == self._ahead - 1 and now_ns < self.next_ns:
             # Avoid another wake-up within one interval: execute the last tick now, so its messages are sent too.
             passed -= 1
-            self.next_ns -= tick_ns
+            self.next_ns = now_ns
         if passed > 0:
             self._ticked_ns += passed * tick_ns
             self._skip_raft_ticks(passed)

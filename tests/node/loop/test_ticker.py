@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from unittest import mock
 
 import pytest
 
@@ -70,6 +71,20 @@ def test_an_idle_leader_has_a_lease_at_every_moment(fleet: Fleet) -> None:
     for _ in range(10 * SECOND // 7):
         live(fleet, 7)
         assert leader.shards[0].shard.raft.has_lease(leader.monotonic_ms())
+
+
+@pytest.mark.parametrize(("offset_ms", "late_ms"), [(-1, []), (50, [50])])
+def test_a_tick_that_input_brings_forward_is_not_late(fleet: Fleet, offset_ms: int, late_ms: list[int]) -> None:
+    live(fleet, SECOND)
+    node = fleet[2].node
+    ticker = node.timing.ticker
+    assert ticker.is_asleep
+    fleet[2].clock.ns = ticker.next_ns + offset_ms * MS
+    ticker.wake()
+    assert ticker.next_ns <= fleet[2].clock.ns
+    with mock.patch.object(node.network.slow_nodes, "on_late_tick") as on_late_tick:
+        ticker.tick()
+    assert [each.args[0] // MS for each in on_late_tick.call_args_list] == late_ms
 
 
 def leaderless_ms(fleet: Fleet) -> int:

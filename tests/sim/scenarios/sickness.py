@@ -124,11 +124,14 @@ def slow_leader(driver: Driver) -> None:
     assert sick is not None
     healthy = driver.random.choice([each for each in NODES if each != sick.number])
     led, is_busy = [each for each in SHARDS if cluster.leader(GroupId(each)) is sick], driver.random.random() < 0.6
+    written = keys if is_busy else []
+    if cause == CPU and not is_busy:  # a sleeping node's ticks follow its input, so they are never late
+        written = [keys[SHARDS.index(led[0])]] if led else keys
     _slow_down(sick, cause)
     end_ns = cluster.events.now_ns + SLOW_FAILOVER_NS
     while {sick, None}.intersection(map(cluster.leader, cluster.groups)) or not sick.node.network.slow_nodes.is_slow:
         require(cluster.events.now_ns < end_ns, f"a node with a slow {cause} keeps leading")
-        for key in keys if is_busy else ():
+        for key in written:
             driver.send(healthy, ("INCR", key))
         driver.run(300)
     driver.run(3000)
