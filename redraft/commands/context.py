@@ -29,7 +29,7 @@ from redraft.keyspace.database import Database
 from redraft.keyspace.key_cursors import KeyCursors
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.waiters import Waiter
-from redraft.levels import KEEPS_REDIS_7, NEWEST, REDIS_8_FORMATS
+from redraft.levels import KEEPS_REDIS_7, NEWEST, REDIS_8_FORMATS, SHARED_WAITS
 from redraft.redis_version import NEWEST_REDIS, RedisVersion
 from redraft.resp.budget import TOO_LARGE, ReplyBudget
 from redraft.resp.reply import NIL_ARRAY
@@ -284,6 +284,7 @@ class Context:
         `instead`.
         """
         if self.serving is not None:
+            self.keyspace.waiters.is_lane_exhausted |= self.level >= SHARED_WAITS
             return STILL_WAITING
         token, self.waiter_token = self.waiter_token, None
         if token is None or self.in_transaction or token in self.keyspace.waiters.by_token:

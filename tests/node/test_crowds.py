@@ -24,10 +24,6 @@ MARGIN_BYTECODES = 4 * (MANY - FEW)
 """With a few percent, it covers the work that depends on earlier events."""
 
 
-class OneShardWorld(FourShardWorld):
-    shards = 1
-
-
 class Blocking(NamedTuple):
     wait: str
     feed: str
@@ -54,7 +50,6 @@ CASES = [
     for number, (name, tags, sharing) in enumerate(
         [*product(COMMANDS, ["mixed"], KEYS), *product(["BRPOP", "XREAD", "XREADGROUP"], ["one shard"], KEYS)]
     )
-    if not COMMANDS[name].create or sharing == "private"
 ]
 
 
@@ -65,12 +60,12 @@ def _without_checks():
         yield
 
 
-def cluster(entry: str, *, size: int = 1, world: type[World] = FourShardWorld) -> tuple[Fleet, World]:
+def cluster(entry: str, *, size: int = 1) -> tuple[Fleet, World]:
     """A cluster whose first node leads the shard of `A`, and the node at which the crowd connects."""
     if entry == "leader" and size == 1:
         fleet = sharded_fleet("one node")
     else:
-        fleet = GatewayFleet(world, cluster_secret="secret")
+        fleet = GatewayFleet(FourShardWorld, cluster_secret="secret")
     fleet.quiesce_after(1_000_000)
     return fleet, fleet.add_gateway() if entry == "gateway" else fleet[1 if entry == "leader" else 2]
 
@@ -185,7 +180,7 @@ def test_waiters_for_keys_add_nothing_to_an_event(name, tags, sharing, entry):
     ],
 )
 def test_waiters_for_the_log_add_nothing_to_an_event(line, entry):
-    fleet, world = cluster(entry, size=3, world=FourShardWorld if "CHANGES" in line else OneShardWorld)
+    fleet, world = cluster(entry, size=3)
     crowd = Crowd(fleet, world, line.format)
 
     def serve():

@@ -44,7 +44,7 @@ def test_an_entry_holds_its_header_and_its_commands(commands: list[LoggedCommand
 def test_an_entry_uses_the_redis_aof_encoding() -> None:
     data = entry.encode(0x0102, 3, [entry.pack((b"SET", b"k", b"v")), entry.select(7), entry.pack((b"DEL", b"k"))])
     assert data == (
-        b"\x06" + b"\0\0\0\0\0\0\1\2" + b"\0\0\0\0\0\0\0\3" + b"\0\0\0\3"
+        b"\x07" + b"\0\0\0\0\0\0\1\2" + b"\0\0\0\0\0\0\0\3" + b"\0\0\0\3"
         b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n*2\r\n$6\r\nSELECT\r\n$1\r\n7\r\n*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n"
     )
 

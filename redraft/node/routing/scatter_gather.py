@@ -87,7 +87,10 @@ class ScatterGather:
         self._limits = node.clients.limits
         self._slot_map = node.slot_map
         self.in_flight: list[_ScatteredCommand] = []
-        self._await_replies = node.scheduler.collect.task(self.answer_finished, lambda: self.in_flight)
+        self._parked: dict[Session, _ScatteredCommand] = {}
+        """The commands, such as WAIT, whose parts are all finished or blocked, by each of their parts."""
+        node.registry.parked = self._parked
+        self._await_replies = node.scheduler.collect.task(self.answer_finished, lambda: self.in_flight or self._parked)
 
     def begin(
         self,
@@ -183,6 +186,9 @@ class ScatterGather:
     def answer_finished(self) -> None:
         """Reply to the sessions whose sub-requests have all finished."""
         registry = self._registry
+        if self._parked:
+            for part in [*filter(self._parked.__contains__, registry.outgoing)]:
+                self._unpark(part)
         for scattered in self.in_flight[::-1]:  # complete nested requests before their parents
             if any(sub_session.killed for sub_session in scattered.parts):  # output buffer limit exceeded
                 registry.disconnect(scattered.session)
@@ -190,7 +196,9 @@ class ScatterGather:
                 self._end(scattered)
                 registry.finish(scattered.session, encode(CommandError(TOO_LARGE), 2))
             elif not all(map(Session.is_done, scattered.parts)):
-                continue
+                may_wait = scattered.again is not None and scattered.again.waits_since_ms is not None
+                if may_wait and all(each.is_done() or each.is_waiting() for each in scattered.parts):
+                    self._park(scattered)
             elif scattered.again is not None and self._is_outdated(scattered, scattered.again):
                 self._repeat(scattered, scattered.again)
             else:
@@ -198,6 +206,19 @@ class ScatterGather:
                 self._end(scattered)
                 if (reply := scattered.merge_replies(replies)) is not None:
                     registry.finish(scattered.session, reply)
+
+    def _park(self, scattered: _ScatteredCommand) -> None:
+        self.in_flight.remove(scattered)
+        for part in scattered.parts:
+            self._parked[part] = scattered
+            del self._registry.sub_sessions[part.id]
+
+    def _unpark(self, part: Session) -> None:
+        if (scattered := self._parked.get(part)) is not None:
+            self.in_flight.append(scattered)
+            for each in scattered.parts:
+                del self._parked[each]
+                self._registry.sub_sessions[each.id] = each
 
     def _is_outdated(self, scattered: _ScatteredCommand, again: Repeat) -> bool:
         return scattered.map_version != self._slot_map.version and (
@@ -235,6 +256,8 @@ class ScatterGather:
             self.schedule(session, commands, merge, again._replace(has_begun=True))
 
     def _end(self, scattered: _ScatteredCommand) -> None:
+        if self._parked and scattered.parts:
+            self._unpark(scattered.parts[0])
         self.in_flight.remove(scattered)
         for sub_session in scattered.parts:
             if sub_session in scattered.session.watch.sub_sessions:
@@ -245,6 +268,10 @@ class ScatterGather:
     def check(self) -> None:
         """Assert the invariant."""
         sessions = [scattered.session for scattered in self.in_flight]
+        for parked in self._parked.values():
+            assert not all(map(Session.is_done, parked.parts)) or any(
+                each in self._registry.outgoing or self._registry.is_woken(each) for each in parked.parts
+            )
         assert len(sessions) == len(set(sessions))
         assert all(session.blocked is not None for session in sessions)
         assert {

@@ -61,6 +61,8 @@ class SessionRegistry:
         self.sub_sessions: dict[int, Session] = {}
         """Internal sessions that execute a sub-request on one shard (`sub_sessions`) or the node's own commands
         (`node.placement.migration`)."""
+        self.parked: Collection[Session] = ()
+        """The sub-sessions of commands that wait for long, such as WAIT. They are not in `sub_sessions` meanwhile."""
         self.proxies: dict[Session, Callable[[Session], None]] = {}
         """Proxy sessions for clients of other nodes, each with its response callback (see `request_handler`)."""
         self.holding_replies: set[Session] = set()
@@ -236,9 +238,9 @@ class SessionRegistry:
     def take_outgoing(self) -> dict[Session, None]:
         """Drain `outgoing`, and return the client sessions that have output, in order."""
         taken, self.outgoing = self.outgoing, {}
-        if self.sub_sessions:  # their replies are consumed internally
+        if self.sub_sessions or self.parked:  # their replies are consumed internally
             for sub_session in [*filter(_IS_INTERNAL, taken)]:
-                if sub_session.id in self.sub_sessions:
+                if sub_session.id in self.sub_sessions or sub_session in self.parked:
                     del taken[sub_session]
         if self.output_filter is not None:
             taken = self.output_filter(taken)

@@ -17,6 +17,7 @@ from redraft.cluster.reports import SLOW_CAUSES, STALL_CAUSES
 from redraft.common.metric import COUNTER, GAUGE, HISTOGRAM, Family, Metric, Samples, histogram
 from redraft.common.request_latency import STAGES
 from redraft.node.node import Node
+from redraft.node.sessions.census import Trait
 from redraft.node.sessions.subscriptions import NAMED, PATTERN, SHARD
 from redraft.node.shards.context import ShardContext
 from redraft.node.stats.command_stats import called, public
@@ -191,7 +192,7 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
     _scalar("redraft_clients", GAUGE, "Open client and peer connections.", lambda node: len(node.registry.clients)),
     _scalar("redraft_clients_limit", GAUGE, "The maxclients setting.", lambda node: node.settings.maxclients),
     _scalar("redraft_clients_blocked", GAUGE, "Clients blocked in commands such as BLPOP.",
-        lambda node: sum(each.is_waiting() for each in node.registry.clients.values())),
+        lambda node: node.registry.census.totals().traits[Trait.WAITING]),
     _scalar("redraft_connections_total", COUNTER, "Connections accepted.",
         lambda node: node.stats.counters.connections_received),
     _scalar("redraft_connections_rejected_total", COUNTER, "Connections rejected, usually because of maxclients.",

@@ -553,30 +553,10 @@ class Reactor:
             self._paused.add(connection)
 
     def close_idle(self) -> None:
-        """Close clients that exceed the soft output limit, the handshake timeout or the idle `timeout`.
-
-        Peers, monitors and subscribers are exempt from the idle timeout. For others, the time spent waiting for the
-        node or reading a long reply does not count.
-        """
-        limits = self._node.settings.client_output_buffer_limit
-        if limits.normal.soft_bytes or limits.pubsub.soft_bytes:
-            for connection in [each for each in self._connections.values() if each.unsent]:
-                self.writer.check_output_limit(connection)
-        for connection in self.acceptor.housekeep():
+        """Close clients that exceed the soft output limit, the handshake timeout or the idle `timeout`."""
+        self.writer.check_soft_limits()
+        for connection in [*self.acceptor.housekeep(), *self.writer.idle_clients.take_overdue(self._paused)]:
             self.close(connection)
-        timeout_ms = self._node.settings.timeout * 1000
-        if not timeout_ms:
-            return
-        now_ms = self._node.clock.monotonic_ns() // 1_000_000
-        for connection in list(self._connections.values()):
-            session = connection.session
-            is_peer = session.link is not None and not isinstance(session.link, SentinelLink)
-            if is_peer or session.monitor or session.subscriptions is not None:
-                continue
-            if session.blocked is not None or session.has_pending_replies() or connection in self._paused:
-                connection.last_served_ms = now_ms + POLL_GRID_NS // 1_000_000  # it may wait until the next call
-            elif now_ms - max(session.last_active_ms, connection.last_served_ms) > timeout_ms:
-                self.close(connection)
 
     def sockets(self) -> list[ByteSocket]:
         """The sockets of all clients and inbound links. Thread-safe."""

@@ -17,6 +17,7 @@ from redraft.node.sessions.session import Session
 from redraft.resp.budget import GUARANTEED_BYTES
 from redraft.server.net.backpressure import Backpressure
 from redraft.server.net.connection import RETRY_ERRNOS, Connection
+from redraft.server.net.idle_clients import IdleClients
 
 log = logging.getLogger("redraft.server")
 
@@ -44,12 +45,17 @@ class Writer:
         self._backlogged: set[Session] = set()
         """The clients that may have more than `GUARANTEED_BYTES` unsent."""
         self._unchecked_bytes = 0
+        self.idle_clients = IdleClients(node)
+        self._unsent: set[Connection] = set()
+        """The connections that may have unsent bytes."""
 
     def send_all(self) -> None:
         """Send the ready replies, with one system call per connection. Inlined because this is the hot path."""
         registry = self._node.registry
         while registry.outgoing:
             sessions = registry.take_outgoing()
+            if self.idle_clients.timeout_ms:
+                self.idle_clients.on_served(sessions)
             sent_bytes = 0
             for session in sessions:
                 if session.closed:
@@ -103,6 +109,7 @@ class Writer:
     def _buffer(self, connection: Connection, data: memoryview) -> None:
         """Buffer `data` until the socket is writable, and enforce the output limits."""
         connection.unsent.append(data)
+        self._unsent.add(connection)
         connection.unsent_bytes += len(data)
         self._node.registry.census.note(connection.session)
         self.watch(connection, connection.watching | select.EPOLLOUT)
@@ -158,6 +165,14 @@ class Writer:
             self.watch(connection, connection.watching & ~select.EPOLLOUT)
             if self.is_done(connection):
                 self._close(connection)
+
+    def check_soft_limits(self) -> None:
+        """Close the clients that have exceeded their soft output limit for too long. Call this periodically."""
+        self._unsent = {each for each in self._unsent if each.unsent and not each.session.closed}
+        limits = self._node.settings.client_output_buffer_limit
+        if limits.normal.soft_bytes or limits.pubsub.soft_bytes:
+            for connection in self._unsent:
+                self.check_output_limit(connection)
 
     def check_output_limit(self, connection: Connection) -> None:
         """Close a client that exceeds `client-output-buffer-limit`. Unauthenticated clients have a much lower limit."""

@@ -844,12 +844,11 @@ async def test_waiting_for_a_reply_is_not_idle_time(
     assert await read(client, len(reply)) == reply
     house.reactor.close_idle()
     assert not session.closed
-    session.transport.last_served_ms -= 5200  # its wait may have ended just before the last check
-    house.reactor.close_idle()
-    assert not session.closed
-    session.transport.last_served_ms -= 800
-    house.reactor.close_idle()
-    assert session.closed
+    for passed_ms, is_closed in (4000, False), (1200, True):
+        session.transport.last_served_ms -= passed_ms
+        house.reactor.writer.idle_clients.timeout_ms = 0  # its deadlines are computed again
+        house.reactor.close_idle()
+        assert session.closed == is_closed
 
 
 def test_the_idle_timeout_spares_a_peer_that_waits_for_its_snapshot_to_load(house: House) -> None:
