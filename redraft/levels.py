@@ -60,8 +60,8 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 30    | A JSON.DEL that empties the root deletes the key           | commands.json.assignments          |
 | 30    | Leaders report waits for CLIENT PAUSE; others are bounded  | node.transactions.coordinator      |
 | 31    | One heartbeat renews all idle groups of two nodes          | node.loop.coalesced_heartbeats     |
-| 32    | Slow nodes give up their leaderships                       | node.placement                     |
-| 32    | Cross-shard waiters are logged and woken in bulk           | node.transactions.blocking         |
+| 32    | Slow nodes give up their leaderships                       | node.peers.slow_nodes              |
+| 32    | Cross-shard waiters share placeholders; entry format 7     | node.transactions.blocking         |
 """
 
 FIRST = 1
