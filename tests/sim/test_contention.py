@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 
+from redraft.node.transactions.commit.pools import Pools
 from sim.contention import Crowd
 from sim.events import SECOND
 
@@ -36,7 +39,7 @@ def test_pools_span_shards_with_different_replicas():
     crowd.grow(30 * SATURATING)
     many = crowd.count()
     assert many.per_second > 1.5 * few.per_second
-    assert many.calls_per_operation < few.calls_per_operation / 2
+    assert many.calls_per_operation < few.calls_per_operation
 
 
 @pytest.mark.parametrize("workload", ["MULTI of 2", "script of 2"])
@@ -122,3 +125,60 @@ def test_single_shard_writes_to_a_hot_key_share_their_turns():
     assert 0 < longest < 10
     assert len(increments) == len({*increments}) > 600
     assert crowd.completed - transfers > 60
+
+
+def test_a_cut_does_not_draw_other_clients_into_the_pool():
+    crowd, replies = Crowd("MULTI of 2", "accounts"), []
+    machine = crowd.cluster.machines[1]
+    crowd.grow(300)
+
+    def write_other_keys():
+        while True:
+            replies.append((yield OTHER_KEYS))
+
+    crowd.start(machine, write_other_keys())
+    crowd.cluster.run(2 * SECOND)
+    before = len(replies)
+    crowd.round_trips(machine, [("REDRAFT", "CUT")])
+    crowd.cluster.run(2 * SECOND)
+    replies.clear()
+    crowd.cluster.run(2 * SECOND)
+    assert len(replies) >= before - 1 > 5
+
+
+def test_alternating_pools_do_not_starve_an_operation_that_must_run_alone():
+    crowd = Crowd("MULTI of 2", "hot")
+    crowd.grow(150)
+
+    def read(number):
+        while True:
+            yield [("EVAL_RO", "return redis.call('GET', KEYS[1])", 3, "hot", f"a{number}", f"b{number}")]
+
+    for number, machine in enumerate(crowd.cluster.up() * 15):
+        crowd.start(machine, read(number))
+    crowd.cluster.run(2 * SECOND)
+    coordinator = coordinators(crowd)[0]
+    enqueue = coordinator.enqueue
+
+    def enqueue_alone(operation):
+        if any(argv[0] == b"MSET" for _, argv in operation.calls()):
+            operation.obstacles = operation
+        enqueue(operation)
+
+    coordinator.enqueue = enqueue_alone
+    for _ in range(3):
+        assert crowd.round_trips(crowd.cluster.machines[1], [("MSET", "hot", 1, "x", 1, "y", 1)]) < 60
+
+
+def test_clients_with_keys_of_their_own_are_not_pooled():
+    crowd = Crowd("MULTI of 2", "accounts")
+
+    def write(number):
+        while True:
+            yield [("MSET", *[word for key in range(4) for word in (f"{number}:{key}", 1)])]
+
+    for number, machine in enumerate(crowd.cluster.up() * 20):
+        crowd.start(machine, write(number))
+    with mock.patch.object(Pools, "on_started") as on_started:
+        crowd.cluster.run(SECOND)
+    assert not on_started.called

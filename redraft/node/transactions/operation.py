@@ -78,7 +78,7 @@ class Operation(ABC):
         self.reserved_ticks = 0
         """Those for which its attempts have waited for reserved keys, since it last submitted anything."""
         self.abandoned_ticks = 0
-        """Those since its client stopped sending or disconnected."""
+        """Those of `waited_ticks` since its client stopped sending or disconnected."""
         self.is_abandoned = False
         """Whether it is to be dropped instead of started, because its client has left."""
         self.retries = 0

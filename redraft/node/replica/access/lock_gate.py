@@ -28,6 +28,8 @@ from redraft.shard.cold_keys import command_of
 from redraft.shard.shard import Shard
 
 MAX_LOOKAHEAD_CALLS = 1000
+MAX_SHARED_TICKS = 20
+"""An older turn gets no further sessions, which would inherit its timeout."""
 
 
 class Refusal(enum.Enum):
@@ -197,7 +199,9 @@ class LockGate:
         elif needed.observed or needed.keys.uses(self._locks.waiter_keys.awaited()):
             turn = needed
         else:
-            turn = self._shareable.setdefault(_name(needed), needed)
+            turn = self._shareable.setdefault(name := _name(needed), needed)
+            if turn.queued_ticks > MAX_SHARED_TICKS:
+                turn = self._shareable[name] = needed
         if earlier is not None:
             turn.queued_ticks = max(turn.queued_ticks, earlier.queued_ticks)
         blocked = Blocked(WaitKind.LOCK, on_cancel=partial(self._forget, session))

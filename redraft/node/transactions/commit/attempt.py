@@ -397,7 +397,8 @@ class Attempt:
         locks.release(locks.claims.keys() - execution.used.keys() - partition.sections.keys())
         self._ticks, self._has_submitted = 0, True
         for operation in self.operations:
-            operation.reserved_ticks = operation.waited_ticks = 0
+            operation.reserved_ticks = operation.waited_ticks = operation.abandoned_ticks = 0
+            operation.is_abandoned = False
         terms = {grant.group: grant.term for grant in locks.grants.values()}
         header = TransactionHeader(self.id, env.node.id, terms, speculation.time_ms)
         is_local = self._has_sole_replicas()

@@ -55,6 +55,10 @@ class Coordinator:
         """The keys of those operations and of the attempts, for which later operations wait."""
         self._obstacles: dict[Hashable, KeySet] = {}
         """By kind of operation, the keys for which a stuck attempt is waiting."""
+        self._unpooled = KeySet()
+        """The keys of the waiting operations that cannot join a pool. Later pools must not overtake them."""
+        self._behind_pools, self._next_pools = 0, KeySet()
+        """The number and the keys of those that wait for the end of a pool."""
         self.pools = Pools()
         self._may_overtake = True
         """Whether an attempt without priority has started since an operation last went to the front of the queue."""
@@ -120,7 +124,12 @@ class Coordinator:
                     if end.value:
                         self.queue[:0] = end.value
                         self._delay([each for each in end.value if each.is_delayed])
+                    examined = self._examined
                     self.reconsider()
+                    if 0 < examined == self._behind_pools and not (attempt.is_pool or end.value):
+                        self._examined = examined  # none of them has waited for this attempt
+                        self._find_taken()
+                        self._taken.update(self._next_pools)
 
     def _delay(self, operations: list[Operation]) -> None:
         node = self._env.node
@@ -129,7 +138,8 @@ class Coordinator:
             node.registry.timers.at(node.clock.monotonic_ns() + operation.delay_ns, partial(self._resume, operation))
 
     def _resume(self, operation: Operation) -> None:
-        operation.is_delayed, operation.waited_ticks = False, 0  # it has waited for work that is making progress
+        operation.is_delayed = operation.is_abandoned = False  # it has waited for work that is making progress
+        operation.waited_ticks = operation.abandoned_ticks = 0
         self.reconsider()
         self._env.messenger.schedule()
 
@@ -186,6 +196,8 @@ class Coordinator:
         slot_map, outages = self._env.slot_map, self._env.availability.outages
         if not self._examined:
             self._find_taken()
+            if self._behind_pools or self._unpooled.writes or self._unpooled.reads:
+                self._behind_pools, self._next_pools, self._unpooled = 0, KeySet(), KeySet()
             if self.attempts or len(operations) > 1:
                 for attempt in self.pools.review(operations, self.attempts.values()):
                     attempt.must_restart, self._runnable[attempt.id] = True, None
@@ -230,12 +242,18 @@ class Coordinator:
         if is_behind_stuck and not self._env.messenger.is_late(operation.queued_ticks):  # later ones overtake it
             return True
         if operation.is_pooled:
-            must_wait = operation.kind in self.pools.running or self._taken.is_whole
+            must_wait = operation.kind in self.pools.running or self._taken.is_whole or keys.conflicts(self._unpooled)
         else:
             must_wait = keys.conflicts(self._taken)
         if must_wait:
             self._taken.update(keys)
-            operation.has_waited = True
+            # A wait for the client's own last commit, or for a cut, is no sign of contention.
+            operation.has_waited |= not (operation.session.unapplied_commits or self._taken.is_whole)
+            if operation.is_pooled and operation.kind in self.pools.running:
+                self._next_pools.update(keys)
+                self._behind_pools += 1
+            elif not (operation.is_pooled or operation.may_be_pooled):
+                self._unpooled.update(keys)
         return must_wait
 
     def tick(self) -> None:

@@ -3,11 +3,12 @@
 Small transactions that conflict form chains across the coordinators, each holding some locks while it waits for others.
 So once too much is waiting, the operations that have waited are *pooled*. A pool is one attempt that locks the union of
 their keys. A node runs one pool of a kind at a time, and the next accumulates in its queue, outside the lock tables.
-Operations that have not waited, and do not use the keys of recent pools, are batched as usual.
+Operations that have not waited, and do not use the hot keys of recent pools, are batched as usual.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Hashable, Iterable
 from itertools import chain
 
@@ -33,7 +34,7 @@ class Pools:
         self.running: set[Hashable] = set()
         """The kinds that have an attempt which is not stuck."""
         self.hot: dict[Hashable, KeySet] = {}
-        """By kind, the keys of the recent pools."""
+        """By kind, the keys that several operations of a recent pool have used."""
         self._idle_ticks: dict[Hashable, int] = {}
 
     def review(self, queue: list[Operation], attempts: Iterable[Attempt]) -> list[Attempt]:
@@ -65,10 +66,12 @@ class Pools:
             self.running.add(kind)
             self._idle_ticks.pop(kind, None)
             earlier, keys = self.hot.pop(kind, KeySet()), KeySet()
-            if self._are_many([each for attempt in attempts for each in attempt.operations], 0.5):
+            if self._are_many(operations := [each for attempt in attempts for each in attempt.operations], 0.5):
+                uses = Counter(chain.from_iterable([each.keys.names() for each in operations]))
+                shared = {name for name, count in uses.items() if count > 1}
                 for attempt in attempts:
-                    keys.update(attempt.locks.keys)
-                if _size(earlier) < HOT_KEYS_FACTOR * _size(keys):
+                    keys.update(KeySet(attempt.locks.keys.reads & shared, attempt.locks.keys.writes & shared))
+                if _size(earlier) < HOT_KEYS_FACTOR * len(uses):
                     keys.update(earlier)
                 self.hot[kind] = keys
 
