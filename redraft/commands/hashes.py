@@ -8,7 +8,7 @@ from typing import Any
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.hash_access import AnyHash, find_hash, writable_hash
-from redraft.commands.members import HSCAN, draw, draw_count, scan_options
+from redraft.commands.members import HSCAN, draw, draw_count, is_local, scan_options
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX, INT64_MIN, parse_int64
 from redraft.errors import CommandError
@@ -273,7 +273,10 @@ def hscan(context: Context, argv: list[bytes]) -> Any:
         return [b"0", []]
     matches, count, no_values = scan_options(context, argv, HSCAN)
     _require_room(context, held, None if held.compact else count)
-    pairs, following = (zip(held.members, held.values), 0) if held.compact else held.scan_pairs(cursor, count)  # noqa: B905
+    if held.compact:
+        pairs, following = list(zip(held.members, held.values)), 0  # noqa: B905
+    else:
+        pairs, following = held.scan_pairs(cursor, count, is_local=is_local(context))
     found: list[bytes] = []
     for pair in pairs:
         if matches is None or matches(pair[0]):

@@ -43,12 +43,17 @@ def scan_options(context: Context, argv: list[bytes], grammar: Grammar) -> tuple
     return (None if pattern == b"*" else glob.matcher(pattern)), count, b"flag" in options
 
 
-def scanned(held: Members, cursor: int, count: int, *, whole: bool) -> tuple[bytes, Sequence[int]]:
+def is_local(context: Context) -> bool:
+    """Whether a scan may follow this replica's storage order, because no other node repeats or predicts the call."""
+    return not (context.writes or context.in_transaction)
+
+
+def scanned(context: Context, held: Members, cursor: int, count: int, *, whole: bool) -> tuple[bytes, Sequence[int]]:
     """The next cursor and the member positions of one scan page. With `whole` the page has all members, as Redis
     returns for compact encodings."""
     if whole:
         return b"0", range(len(held))
-    positions, following = held.scan(cursor, count)
+    positions, following = held.scan(cursor, count, is_local=is_local(context))
     return b"%d" % following, positions
 
 

@@ -218,7 +218,7 @@ def sscan(context: Context, argv: list[bytes]) -> Any:
     matches, count, _ = scan_options(context, argv, SSCAN)
     is_small = held.compact or (is_listpack(held) and context.follows_redis_8())
     context.require_room(held, None if is_small else count)
-    following, positions = scanned(held, cursor, count, whole=is_small)
+    following, positions = scanned(context, held, cursor, count, whole=is_small)
     found = held.in_reply_order(held.pick(held.members, positions))
     return [following, found if matches is None else [member for member in found if matches(member)]]
 

@@ -262,7 +262,7 @@ def zscan(context: Context, argv: list[bytes]) -> Any:
     if small:
         following, pairs = b"0", list(held.walk(range(len(held))))
     else:
-        following, positions = scanned(held, cursor, count, whole=False)
+        following, positions = scanned(context, held, cursor, count, whole=False)
         pairs = list(zip(held.pick(held.scores, positions), held.pick(held.members, positions), strict=True))
     if omits_scores:
         return [following, [member for _, member in pairs if matches is None or matches(member)]]

@@ -105,9 +105,9 @@ class Hash(Members):
         """The fields at the given positions, with their values."""
         return list(zip(self.pick(self.members, positions), self.pick(self.values, positions)))  # noqa: B905
 
-    def scan_pairs(self, cursor: int, count: int) -> tuple[list[tuple[bytes, bytes]], int]:
+    def scan_pairs(self, cursor: int, count: int, *, is_local: bool = False) -> tuple[list[tuple[bytes, bytes]], int]:
         """Like `scan`, but returns fields with their values."""
-        positions, following = self.scan(cursor, count)
+        positions, following = self.scan(cursor, count, is_local=is_local)
         return self.pairs_at(positions), following
 
     def remove(self, field: bytes) -> bool:

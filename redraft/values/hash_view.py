@@ -106,9 +106,9 @@ class HashView:
             [value.position(*ttls.fields_between(at, at + 1)) if at < timed else next(persistent) for at in ranks]
         )
 
-    def scan_pairs(self, cursor: int, count: int) -> tuple[list[tuple[bytes, bytes]], int]:
+    def scan_pairs(self, cursor: int, count: int, *, is_local: bool = False) -> tuple[list[tuple[bytes, bytes]], int]:
         """Like `Hash.scan_pairs`. Expired fields count toward `count`, so a page may be short."""
-        positions, following = self.value.scan(cursor, count)
+        positions, following = self.value.scan(cursor, count, is_local=is_local)
         return self.value.pairs_at(self._visible(positions)), following
 
 

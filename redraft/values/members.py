@@ -209,9 +209,9 @@ class Members:
 
     # Scanning.
 
-    def scan(self, cursor: int, count: int) -> tuple[list[int], int]:
+    def scan(self, cursor: int, count: int, *, is_local: bool = False) -> tuple[list[int], int]:
         """Return the positions of about `count` members and the next cursor. Cursor 0 starts and ends a scan. A page
-        may be empty before the end."""
+        may be empty before the end. `is_local` allows an order that only this replica has."""
         order = self._scan_order
         if order is None:
             order = self._scan_order = ScanOrder(len(self.members))

@@ -9,7 +9,8 @@ Bulk operations sort their members by page, once for each tree.
 The order of scan positions is unrelated to that of the pages. So the scan of a long collection descends through the
 members' positions instead, which misses none, because a member only ever moves down. That holds only within one value
 on one replica. Each therefore draws a random range of cursors, and a cursor from elsewhere begins the scan again. The
-second time it continues by scan position, which is valid everywhere, so every scan ends.
+second time it continues by scan position, which is valid everywhere, so every scan ends. Transactions and
+scripts always go by scan position, since other nodes predict and repeat their calls.
 """
 
 from __future__ import annotations
@@ -106,9 +107,11 @@ class PagedMembers(Paged, Members):
         ]
 
     def pick(self, column: Sequence[Item], positions: Sequence[int]) -> list[Item]:
-        return tree_of(column).at(positions)
+        return super().pick(column, positions) if len(positions) < BULK_MEMBERS else tree_of(column).at(positions)
 
     def look_up(self, column: Sequence[Item], others: list[bytes]) -> list[Item | None]:
+        if len(others) < BULK_MEMBERS:
+            return super().look_up(column, others)
         positions = self.positions_of(others)
         found = iter(self.pick(column, [position for position in positions if position >= 0]))
         return [next(found) if position >= 0 else None for position in positions]
@@ -169,7 +172,9 @@ class PagedMembers(Paged, Members):
         """The trees that have an item for each position, with that of the members last."""
         return [tree_of(self.members)]
 
-    def scan(self, cursor: int, count: int) -> tuple[list[int], int]:
+    def scan(self, cursor: int, count: int, *, is_local: bool = False) -> tuple[list[int], int]:
+        if not is_local:
+            return self._scan_index(cursor, count)
         if cursor in self._cursors:
             end, has_restarted = divmod(cursor - self._cursors.start, 2)
         elif len(self) > INDEXED_MEMBERS and (not cursor or (cursor >= POSITIONS and not cursor & 1)):

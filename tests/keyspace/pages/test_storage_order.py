@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from random import Random
+from unittest import mock
 
 import pytest
 
@@ -34,7 +35,8 @@ def cold(kind: str, count: int) -> PagedShell:
 
 
 def scan(shell: BareShell, kind: str, cursor: bytes, count: int) -> tuple[bytes, list[bytes]]:
-    cursor, found = shell(KINDS[kind][2], "k", cursor, "COUNT", count)
+    with mock.patch.object(shell.context, "writes", False):
+        cursor, found = shell(KINDS[kind][2], "k", cursor, "COUNT", count)
     assert int(cursor) < 2**53
     return cursor, found if kind == "set" else found[::2]
 
@@ -100,6 +102,15 @@ def test_a_scan_ends_although_each_call_goes_to_another_replica(monkeypatch: pyt
         cursor, page = scan(replicas[call % 2], kind, cursor, 20)
         found.update(page)
     assert (cursor, len(found)) == (b"0", 200)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_scan_in_a_transaction_is_the_same_in_every_form(monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
+    monkeypatch.setattr(paged_members, "INDEXED_MEMBERS", 20)
+    plain, paged = BareShell(), cold(kind, 200)
+    add(plain, kind, long_members(200))
+    paged.context.in_transaction = True
+    assert scan(paged, kind, b"0", 10) == scan(plain, kind, b"0", 10)
 
 
 @pytest.mark.parametrize("removes", [False, True])
