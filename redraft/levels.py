@@ -62,6 +62,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 31    | One heartbeat renews all idle groups of two nodes          | node.loop.coalesced_heartbeats     |
 | 32    | Slow nodes give up their leaderships                       | node.peers.slow_nodes              |
 | 32    | Cross-shard waiters share placeholders; entry format 7     | node.transactions.blocking         |
+| 32    | Mass expiry removes neighboring hash fields together       | commands.hash_access               |
 """
 
 FIRST = 1
@@ -117,6 +118,7 @@ PAUSE_REPORTS = 30
 COALESCED_HEARTBEATS = 31
 SLOW_NODES = 32
 SHARED_WAITS = 32
+EXPIRY_BY_POSITION = 32
 NEWEST = 32
 """The highest level this version supports."""
 

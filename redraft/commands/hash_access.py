@@ -11,6 +11,7 @@ from redraft.commands.context import Context
 from redraft.commands.events import Event
 from redraft.errors import CommandError
 from redraft.keyspace.field_deadlines import HASH_COST
+from redraft.levels import EXPIRY_BY_POSITION
 from redraft.values import change_tracking
 from redraft.values.expiring_hash import ExpiringHash
 from redraft.values.hash import Hash
@@ -19,8 +20,6 @@ from redraft.values.thresholds import Thresholds
 
 __all__ = ["AnyHash", "HashEditor", "find_hash", "writable_hash", "writable_ttl_hash"]
 
-EXPIRY_BY_POSITION = 32
-"""The feature level from which mass expiry removes neighboring fields together."""
 RECLAIMED_PER_WRITE = 16
 """A write removes up to this many expired fields of its hash. All replicas must use the same number."""
 

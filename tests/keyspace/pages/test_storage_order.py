@@ -8,8 +8,8 @@ from unittest import mock
 import pytest
 
 from redraft.commands.field_expiry import remove_expired_fields
-from redraft.commands.hash_access import EXPIRY_BY_POSITION
 from redraft.keyspace.undo_log import KeyspaceUndoLog
+from redraft.levels import EXPIRY_BY_POSITION
 from redraft.values.paged import members as paged_members
 from redraft.values.pages.tree import Tree
 from support.pages import BareShell, PagedShell
