@@ -135,6 +135,19 @@ def test_workers_with_the_same_keys_share_placeholders_and_keep_their_order(flee
     assert_served_in_order(fleet, waiters)
 
 
+@pytest.mark.parametrize(("pop", "push"), [("BLPOP", "RPUSH {}"), ("BZPOPMIN", "ZADD {} 0")])
+def test_a_key_of_the_wrong_type_fails_only_the_workers_that_an_element_wakes(fleet, pop, push):
+    waiters = [block(fleet, f"{pop} {keys} 0") for keys in [f"{A} {B}", f"{A} {B}", f"{B} {A}", f"{A} {B}"]]
+    run(fleet, f"SET {B} x", push.format(A) + " 1")
+    assert [len(each.replies()) for each in waiters] == [1, 0, 0, 0]
+    run(fleet, push.format(A) + " 2")
+    assert [len(each.replies()) for each in waiters] == [0, 1, 0, 0]
+    run(fleet, push.format(A) + " 3")
+    assert "WRONGTYPE" in str(waiters[2].replies())
+    assert elements(waiters[3:]) == [b"3"]
+    assert not has_waiters(fleet)
+
+
 @pytest.mark.parametrize("delay", range(10))
 @pytest.mark.parametrize("ending", ["push", "close"])
 def test_a_worker_that_joins_a_placeholder_while_it_ends_is_still_served(ending, delay):

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from redraft.commands.blocking_calls import BlockingCall
 from redraft.commands.command import Command, Reply
+from redraft.commands.errors import WRONG_TYPE
 from redraft.commands.lock_keys import keys_of
 from redraft.commands.placeholders import IS_FIRST, IS_LAST, IS_PRESENT, removal
 from redraft.error_codes import UNKNOWN_OUTCOME
@@ -24,7 +25,7 @@ from redraft.node.transactions.execution import Execution, UnitState
 from redraft.node.transactions.footprint import shards_of
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.prediction.calls import ShardCalls
-from redraft.resp.reply import NIL_ARRAY
+from redraft.resp.reply import NIL_ARRAY, Status
 
 MAX_WAITS = 128
 """One try serves no more than this."""
@@ -149,16 +150,25 @@ class TryOperation(Operation):
             if key in self._empty:
                 continue
             shard = calls.shard_of(key)
-            is_first = self._is_first(calls, shard)
-            if is_first or not self._skips(calls, call, index):
+            if self._is_first(calls, shard) or not self._skips(calls, call, index):
                 reply = self._execute(calls, wait, [index])
-                if reply is not NO_REPLY and not (
-                    is_first and isinstance(reply, CommandError) and self._skips(calls, call, index)
-                ):
+                if reply is not NO_REPLY and not self._ignores(calls, call, index, reply):
                     self._popped_from.add(shard)
                     return reply
             self._empty.add(key)
         return NO_REPLY
+
+    def _ignores(self, calls: ShardCalls, call: BlockingCall, index: int, reply: Reply) -> bool:
+        """Whether a pop stays blocked although a key has the wrong type. Redis would retry it only for an element."""
+        if not (self.group.began_ms and isinstance(reply, CommandError) and reply.text == WRONG_TYPE):
+            return False
+        later = range(index, len(call.keys))
+        return self._skips(calls, call, index) or not any(self._has_data(calls, call, each) for each in later)
+
+    def _has_data(self, calls: ShardCalls, call: BlockingCall, index: int) -> bool:
+        key = call.keys[index]
+        found = calls.call(calls.shard_of(key), self.group.database, [b"TYPE", key], is_counted=False)
+        return isinstance(found, Status) and found.text == call.type_name and not self._skips(calls, call, index)
 
     def _execute(self, calls: Execution, wait: Wait, indexes: list[int]) -> Reply:
         group = self.group
