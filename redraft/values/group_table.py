@@ -2,8 +2,6 @@
 
 A group may be changed only after `changing` has returned it, and until that is called for another or the index is used.
 
-
-
 Invariant (`check`): `_totals` is the sum over the groups that are not in `_uncounted`.
 """
 

@@ -7,8 +7,10 @@ from random import Random
 
 import pytest
 
+from redraft.commands.slot_patches import apply_patch, patches_of
 from redraft.keyspace.undo_log import KeyspaceUndoLog
 from redraft.values import codec
+from redraft.values.paged.comparison import edits_between
 from redraft.values.stream import Stream
 from support.pages import BareShell, PagedShell
 from support.tries import tries
@@ -79,3 +81,25 @@ def test_a_rollback_leaves_no_trace(kind: str, paged_value_bytes: int, seed: int
         shell.image.settle()
         shell.keyspace.check()
         assert shell.maybe_contents() == untouched.maybe_contents()
+
+
+@pytest.mark.parametrize("consumers", [1, 40])
+@pytest.mark.parametrize("page_bytes", [64, 8192])
+def test_a_rollback_undoes_the_patch_of_a_migrating_stream(page_bytes: int, consumers: int) -> None:
+    source, target = PagedShell(page_bytes=page_bytes), PagedShell(page_bytes=page_bytes)
+    for shell in source, target:
+        shell("XGROUP", "CREATE", "k", "g", 0, "MKSTREAM")
+        for number in range(1, 50):
+            shell("XADD", "k", number, "f", "v")
+        for number in range(consumers):
+            shell("XREADGROUP", "GROUP", "g", f"c{number}", "COUNT", 1, "STREAMS", "k", ">")
+        shell.image.settle()
+    old, before = source.stored(b"k").copy(), target.maybe_contents()
+    source("XREADGROUP", "GROUP", "g", "new", "STREAMS", "k", ">")
+    (patch,) = patches_of(edits_between(old, source.stored(b"k"), 0, 0), None, 1000, 1 << 20)
+    undo_log = KeyspaceUndoLog(target.keyspace)
+    apply_patch(target.context, target.keyspace.database(0), b"k", patch, 0)
+    assert target.maybe_contents() == source.maybe_contents()
+    undo_log.undo()
+    assert target.maybe_contents() == before
+    target.keyspace.check()

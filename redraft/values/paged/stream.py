@@ -251,7 +251,7 @@ class PagedStream(Paged, Stream):
         """Take on a `bare_payload`. Groups that it has too keep their contents, and so do producers whose maximum size
         is unchanged."""
         for name in bare.groups.keys() & self.groups.keys():
-            group, new = self.groups[name], bare.groups[name]
+            group, new = self.groups.changing(name), bare.groups[name]
             group.last_id, group.entries_read, group.last_order = new.last_id, new.entries_read, new.last_order
             bare.groups[name] = group
         if (kept := self.producers) and bare.producers is not None and kept.max_size == bare.producers.max_size:
