@@ -183,9 +183,7 @@ class PagedMembers(Paged, Members):
             return self._scan_index(cursor, count)
         end = min(end, len(self))
         start = max(0, end - count)
-        first = self._cursors.start or 2 * self.index.store.cache.random.randrange(
-            POSITIONS, MAX_CURSOR // 2 - POSITIONS
-        )
+        first = self._cursors.start or 2 * self.index.store.cache.draw_cursor(POSITIONS, MAX_CURSOR // 2 - POSITIONS)
         self._cursors = range(first, max(self._cursors.stop, first + 2 * end))
         return list(range(start, end)), start and first + 2 * start + has_restarted
 

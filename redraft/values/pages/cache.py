@@ -11,9 +11,10 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
-from random import Random
 from typing import Any, cast
 from weakref import ref
+
+from xxhash import xxh3_64_intdigest
 
 from redraft.values.pages.kinds import Kind
 from redraft.values.pages.page import Page
@@ -48,10 +49,15 @@ class PageCache:
         self.on_grown: Callable[[], None] = lambda: None
         self.reads = self.writes = 0
         """The number of pages read from, and written to, images."""
-        self.random = Random(0)
-        """Draws the cursors of scans in storage order. Each node and each start must seed it differently."""
+        self.cursor_seed = 0
+        """For the cursors of scans in storage order. Each node and each start must set it differently."""
         self._live: OrderedDict[int, tuple[ref[Page], Kind[Any]]] = OrderedDict()
         self._stored: OrderedDict[int, ref[Page]] = OrderedDict()
+
+    def draw_cursor(self, start: int, stop: int) -> int:
+        """Return a pseudorandom number in a range."""
+        self.cursor_seed = xxh3_64_intdigest(b"%d" % self.cursor_seed)
+        return start + self.cursor_seed % (stop - start)
 
     def charge(self, page: Page, added_bytes: int) -> None:
         """Count a change in a page's memory."""

@@ -62,7 +62,7 @@ def test_a_scan_misses_no_member_whatever_happens_between_its_calls(
     replicas = [PagedShell(page_bytes=400), PagedShell(page_bytes=400), PagedShell(paged_value_bytes=1 << 30)]
     members = set(universe[:200])
     for number, each in enumerate(replicas):
-        each.image.cache.pages.random.seed(number)
+        each.image.cache.pages.cursor_seed = number
         add(each, kind, random.sample(sorted(members), len(members)))
         each.image.settle()
     throughout, found, cursor, shell = members.copy(), set(), b"", replicas[0]
@@ -97,7 +97,7 @@ def test_a_scan_misses_no_member_whatever_happens_between_its_calls(
 def test_a_scan_ends_although_each_call_goes_to_another_replica(monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
     monkeypatch.setattr(paged_members, "INDEXED_MEMBERS", 20)
     replicas, cursor, found = [cold(kind, 200), cold(kind, 200)], b"0", set()
-    replicas[1].image.cache.pages.random.seed(1)
+    replicas[1].image.cache.pages.cursor_seed = 1
     for call in range(12):
         cursor, page = scan(replicas[call % 2], kind, cursor, 20)
         found.update(page)

@@ -36,7 +36,7 @@ class MemoryGuard:
         self._settings = node.settings
         self._limits = node.clients.limits
         self._cache = cache
-        cache.pages.random.seed(f"{node.id}/{node.clock.now_us()}")
+        cache.pages.cursor_seed = node.id << 64 | node.clock.now_us()
         self._table = node.table
         self._page_growth: PageGrowth | None = None
         self._string_growth: PageGrowth | None = None
