@@ -69,9 +69,8 @@ class HashEditor(HashView):
 
     def remove_expired(self, limit: int) -> int:
         """Remove up to `limit` expired fields, and return the count."""
-        if count := self.value.remove_expired(
-            self.now_ms, limit, by_position=self._context.level >= EXPIRY_BY_POSITION
-        ):
+        by_position = self._context.level >= EXPIRY_BY_POSITION
+        if count := self.value.remove_expired(self.now_ms, limit, by_position=by_position):
             self._on_expired(count)
             self._reindex()
         return count

@@ -323,7 +323,8 @@ MUTATIONS = (
     )),
     Mutation("trials-leave-traces", "a script's speculative changes to a collection are not rolled back", (
         ("keyspace/undo_log.py", "value if change_tracking.maybe_track(value) else value.copy()", "value"),
-        ("keyspace/undo_log.py", "if value is copy:", "if False:"),
+        ("keyspace/undo_log.py", "if value is copy and type(value) is not bytearray:", "if False:"),
+        ("keyspace/undo_log.py", "if value is copy and type(value) is bytearray:", "if False:"),
     )),
     Mutation("scripts-get-another-seed", "speculative execution and apply use different random seeds", (
         ("shard/speculation.py", "entry.EntryHeader(time_ms, seed,", "entry.EntryHeader(time_ms, seed + 1,"),

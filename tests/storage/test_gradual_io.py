@@ -10,6 +10,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 
+from redraft.keyspace.keyspace import Keyspace
 from redraft.server.store.reclaimer import GRADUAL_BYTES, Reclaimer
 from redraft.storage.space import gradual_io
 from redraft.storage.space.compactions import Compactions
@@ -100,7 +101,7 @@ async def test_a_node_keeps_a_compactions_files_only_while_space_is_ample(table,
     reclaimer = Reclaimer(node, Mock(), Mock(), {1: Mock(image=image)})
     async with trio.open_nursery() as nursery:
         nursery.start_soon(reclaimer.follow_compactions)
-        reclaimer.on_flushed()
+        reclaimer.on_flushed(Mock(shard=Mock(keyspace=Keyspace())))
         await trio.sleep(1)
         assert open_bytes(table) == len(DATA)
         node.disk.is_ample = False
