@@ -53,7 +53,7 @@ class SortedTree(Tree[Item]):
                 leaves += 1
                 items: Any
                 items, following = self._leaf_for(key, self.store.cache.keeps_scanned(leaves))
-                later = len(found) + (count := len(items)) // ITEMS_PER_READ**2
+                later = len(found) + (count := len(items)) // (ITEMS_PER_READ * ITEMS_PER_READ)
                 if later < len(keys) and (following is None or keys[later] < following):
                     items = list(items)
             offset = bisect_left(items, key)
