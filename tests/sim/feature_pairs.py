@@ -112,11 +112,10 @@ def _at_gateway(request: Request) -> bool:
 
 def _without_replica(request: Request) -> bool:
     """It needs a shard that only some members replicate, and is sent to another node."""
-    table = request.machine.node.config.metadata
+    node = request.machine.node  # its disk may have been wiped since
+    table = node.config.metadata
     records = [table.shards[group] for group in request.groups.values() if group in table.shards]
-    is_elsewhere = (
-        len(each.replicas) < len(table.nodes) and request.machine.id not in each.replicas for each in records
-    )
+    is_elsewhere = (len(each.replicas) < len(table.nodes) and node.id not in each.replicas for each in records)
     return request.cluster.copies > 0 and any(is_elsewhere)
 
 
