@@ -50,6 +50,12 @@ class Gate:
         self._invalidator = invalidator
         self._own_writes = own_writes
         self.active: dict[CachingClient, CommandGroup] = {}
+        """The groups in flight, except for blocked commands that have neither a reply nor an unsent invalidation."""
+        invalidator.delayed.subscribe(self._activate)
+
+    def _activate(self, client: CachingClient) -> None:
+        if client.group is not None:
+            self.active[client] = client.group
 
     def add(self, client: CachingClient, awaits_siblings: Callable[[], bool], *, in_transaction: bool) -> None:
         """Take over a session while it executes CLIENT TRACKING ON. A transaction cannot be suspended, so everything
@@ -105,14 +111,18 @@ class Gate:
 
     def end_tick(self) -> None:
         """Finish the groups that have all their replies. Must run before replies are sent."""
+        for client in filter(None, map(self._clients.get, self._registry.outgoing)):
+            self._activate(client)
         for client in list(self.active):
             self._try_finish(client)
 
     def tick(self) -> None:
         """Send the invalidations that slow groups are delaying."""
-        for client, group in self.active.items():
+        for client, group in list(self.active.items()):
             if group.is_overdue and client.barrier is None:
                 self._invalidator.report_early(client, group)
+                if group.may_block and not group.has_scripts and client.session.is_waiting():
+                    del self.active[client]
             group.is_overdue = True
 
     def _begin(self, client: CachingClient, group: CommandGroup) -> None:
@@ -147,6 +157,7 @@ class Gate:
         is_held = client.barrier is not None
         if not is_held and _is_executing(client):
             return False
+        self.active[client] = group
         if group.is_transaction and not is_held:
             group.was_aborted = _was_aborted(session)
         if not (session.close_after_reply or self._knows_invalidations(client, group)):

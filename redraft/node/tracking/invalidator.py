@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from collections.abc import Set as AbstractSet
 
+from redraft.node.base.events import Event
 from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.sessions.script_reads import RunId
@@ -55,6 +56,8 @@ class Invalidator:
         self._sweep = SlotSweep()
         self._purge_budget = KEYS_PER_STEP
         self._is_step_due = False
+        self.delayed: Event[[CachingClient]] = Event()
+        """An invalidation has begun to wait for a client's group."""
         self._in_flight: dict[bytes, Clients] = {}
         self._batches: dict[CachingClient, set[bytes] | None] = {}
         """This tick's BCAST keys for each client, or None for a null invalidation."""
@@ -157,6 +160,7 @@ class Invalidator:
                 # NOLOOP needs the later changes too, or it could take an equal write of another client for its own.
                 if is_racing or (key in group.writes and (client in clients or key in group.changes)):
                     group.add_change(key, change)
+                    self.delayed.emit(client)
                     if client in clients:
                         del clients[client]
                         group.cached.add(key)
@@ -183,6 +187,7 @@ class Invalidator:
                 for key in group.reads:
                     if key_slot(key) in slots:
                         group.add_change(key, UNKNOWN_CHANGE)
+                        self.delayed.emit(client)
 
     def invalidate_all(self, client: CachingClient) -> None:
         """Make a client empty its cache, including the replies that are in flight."""
@@ -193,6 +198,7 @@ class Invalidator:
             self._batches[client] = None
         else:
             group.invalidates_all, group.is_reported = True, False
+            self.delayed.emit(client)
 
     def end_tick(self) -> None:
         """Send the batched invalidations, and shrink a table that is over its limit."""

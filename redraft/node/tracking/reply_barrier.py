@@ -94,6 +94,8 @@ class ReplyBarrier:
         self._tracking_siblings: list[NodeId] = []
         self._seen: dict[Session, dict[GroupId, int]] = {}
         """`Session.written` as of the last inspection."""
+        self._applied_before: dict[GroupId, int] = {}
+        """The log indexes when tracking began. No cache is older than the writes up to them."""
         self._held: dict[Session, HeldOutput] = {}
         self._registry.withheld = self._held
         self._next = WriteWait()
@@ -134,7 +136,7 @@ class ReplyBarrier:
         self._tracking_siblings = list(filter(source.has_reader, self._node.clients.siblings.nodes()))
         self._is_needed = bool(self._tracking_siblings) or source.has_reader(self._node.id)
         if self._is_needed and not was_needed:
-            self._seen = {each: dict(each.written) for each in self._registry.clients.values() if each.written}
+            self._applied_before = {each.shard.group: each.shard.applied.index for each in self._node.shards}
             self._activate()
 
     def _activate(self) -> None:
@@ -166,8 +168,10 @@ class ReplyBarrier:
         wait, before = self._next, self._seen.get(session, {})
         self._seen[session] = dict(session.written)
         for group, index in session.written.items():
-            if index > before.get(group, 0):
+            if index > before.get(group, 0) and index > self._applied_before.get(group, 0):
                 shard_index = shard_index_of(group)
+                if not before and shard_index in self._node.retired:
+                    continue  # an old write, which no feed will report
                 wait.writes[shard_index] = max(index, wait.writes.get(shard_index, 0))
                 wait.writers[session] = None
         if session in wait.writers:

@@ -256,4 +256,5 @@ class TrackingService:
         self._freshness.check()
         for session, client in self.clients.items():
             assert session.tracking is client.mode
+            assert client in self.gate.active or not (client.group and client.group.owes_invalidations())
             assert session.close_after_reply or 0 <= client.waiting <= len(session.backlog)

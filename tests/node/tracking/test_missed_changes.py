@@ -143,6 +143,29 @@ def test_losing_the_target_node_closes_the_client_and_then_invalidates_everythin
     assert target.replies() == [NULL_MESSAGE]
 
 
+def test_a_redirection_survives_the_upgrade_to_shared_leases(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    target = subscriber(fleet, 2)
+    with monkeypatch.context() as patch:
+        patch.setattr("redraft.node.tracking.redirects.SHARED_REDIRECT_LEASES", 1000)
+        client = tracking_client(fleet, f"REDIRECT {target.id}")
+        fleet.pass_time(4000)
+    tracking_client(fleet, f"REDIRECT {target.id}").hang_up()
+    fleet.pass_time(4000)
+    assert (client.closed, target.replies()) == (False, [])
+    isolate_silently(fleet, 2)
+    fleet.pass_time(3000)
+    assert (client.closed, target.replies()) == (True, [NULL_MESSAGE])
+
+
+def test_a_client_that_has_long_been_blocked_hears_of_its_key(fleet: Fleet) -> None:
+    client = tracking_client(fleet)
+    say(fleet, client, "XLEN a", "XREAD BLOCK 0 STREAMS a 5")
+    fleet.pass_time(1500)
+    write(fleet, "XADD a 1 f v")
+    fleet.pass_time(500)
+    assert client.replies() == [invalidated("a")]
+
+
 def test_ending_a_redirection_invalidates_nothing(fleet: Fleet) -> None:
     target = subscriber(fleet, 2)
     tracking_client(fleet, f"REDIRECT {target.id}").hang_up()
