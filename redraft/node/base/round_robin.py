@@ -1,4 +1,4 @@
-"""Round-robin polling, which bounds the cost of periodic checks over many shards.
+"""Round-robin polling, which bounds the cost of periodic checks over many shards or requests.
 
 Little changes in a quiescent shard (see `quiescence`), so each poll visits all active shards but only a rotating subset
 of the others.
@@ -15,6 +15,7 @@ SHARDS_PER_POLL = 64
 """The size of the rotating subset. A node with at most this many shards visits all of them in every poll."""
 
 _Shard = TypeVar("_Shard")
+_Item = TypeVar("_Item")
 
 
 class RoundRobin:
@@ -30,3 +31,9 @@ class RoundRobin:
         first = self._next if self._next < len(shards) else 0
         self._next = first + SHARDS_PER_POLL
         return [*dict.fromkeys([*shards[first : self._next], *awake])]
+
+
+def portion(items: list[_Item], turn: int, size: int) -> list[_Item]:
+    """Up to `size` consecutive items. Successive turns cover the whole list."""
+    start = turn % (-(-len(items) // size) or 1) * size
+    return items[start : start + size]

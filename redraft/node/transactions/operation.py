@@ -71,6 +71,8 @@ class Operation(ABC):
         self.is_delayed = False
         """Whether it must not start for a while (`calls.Postponed`)."""
         self.delay_ns = 0
+        self.counted_tick: int | None = None
+        """The coordinator's tick up to which the following counts are complete; None for its latest."""
         self.queued_ticks = 0
         """The heartbeat intervals that it has spent in the coordinator's queue."""
         self.waited_ticks = 0

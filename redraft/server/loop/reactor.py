@@ -151,6 +151,8 @@ class Reactor:
         )
         self._intercepted: set[Session] = set()
         """Peer sessions that were read during a script, and may have deferred frames."""
+        self._is_congested = False
+        """Whether a client is paused as soon as it has input."""
         self._paused: set[Connection] = set()
         self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._epoll.register(self._wake_fd, select.EPOLLIN)
@@ -307,7 +309,7 @@ class Reactor:
         next(node.finish_tick(self, has_input=bool(events)), None)
         if node.peers.links:
             node.network.liveness.on_progress()
-        if groups or node.congested_groups or self._paused:
+        if groups or node.congested_groups or self._paused or self._is_congested:
             self._apply_back_pressure()
         if node.shutdown_requested is not None and node.shutdown.may_stop():
             self.stopping = True
@@ -356,8 +358,8 @@ class Reactor:
             else:
                 self._pauses.append((until_ns, over))
 
-    def _serve(self, events: list[tuple[int, int]]) -> None:
-        """Handle epoll events: accept, read and write."""
+    def _serve(self, events: list[tuple[int, int]], *, is_new: bool = False) -> None:
+        """Handle epoll events: accept, read and write. A connection that `is_new` may turn out to be a peer."""
         statistics = self._counters
         statistics.reads += len(events)
         self._node.input.expect(len(events))
@@ -372,7 +374,9 @@ class Reactor:
                 continue
             if late and connection.session.link is None:
                 continue
-            if event & _READABLE:
+            if self._is_congested and connection.session.link is None and connection.watching & _INPUT and not is_new:
+                self._stop_reading(connection)
+            elif event & _READABLE:
                 try:
                     data = connection.recv(connection.receive_bytes)
                 except OSError as error:
@@ -451,7 +455,7 @@ class Reactor:
         elif fd in self._task_fds:
             self._idle_yields = 0
         elif (connection := self.acceptor.handle_event(fd)) is not None:
-            self._serve([(connection.fd, select.EPOLLIN)])
+            self._serve([(connection.fd, select.EPOLLIN)], is_new=True)
 
     def _adapt_read_size(self, connection: Connection, size: int) -> None:
         """Adapt the next read size: grow after a full read, shrink after a small one."""
@@ -528,11 +532,8 @@ class Reactor:
         A client falls behind when it is blocked, has used its time slice, or CLIENT PAUSE is active. Peers are always
         read, because their acknowledgements clear the congestion.
         """
-        if self._node.congested():
-            for connection in self._connections.values():
-                if connection.session.link is None:
-                    self._stop_reading(connection)
-        elif self._paused:
+        self._is_congested = self._node.congested()
+        if self._paused and not self._is_congested:
             for connection in list(self._paused):
                 is_behind = self._is_behind(connection.session)
                 if not is_behind:

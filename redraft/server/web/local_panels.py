@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 from heapq import nlargest
+from itertools import islice
 from typing import Any
 
 from redraft.ids import GroupId
@@ -14,6 +15,8 @@ from redraft.node.sessions.client_info import describe, is_redis_client
 from redraft.node.status import value_cache
 
 MAX_ROWS = 20
+MAX_CANDIDATES = 200
+"""The clients panel chooses among this many of the newest connections, and as many that have just sent input."""
 
 
 def _leader_changes(node: Node) -> list[tuple[LeaderChange, GroupId]]:
@@ -25,7 +28,8 @@ def _leader_changes(node: Node) -> list[tuple[LeaderChange, GroupId]]:
 
 def _clients(node: Node) -> list[dict[str, str]]:
     """The CLIENT LIST fields of the most recently active clients, without peers and HTTP requests."""
-    sessions = filter(is_redis_client, node.registry.clients.values())
+    sources = reversed(node.registry.clients.values()), reversed(node.stats.requests.unsearched)
+    sessions = filter(is_redis_client, {each: None for source in sources for each in islice(source, MAX_CANDIDATES)})
     return [
         dict(field.partition("=")[::2] for field in describe(session, node).rstrip("\n").split(" "))
         for session in nlargest(MAX_ROWS, sessions, key=lambda each: each.last_active_ms)

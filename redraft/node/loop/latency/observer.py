@@ -6,6 +6,7 @@ from itertools import chain
 from operator import attrgetter
 
 from redraft.common.request_latency import CROSS_SHARD, FSYNC, OTHER
+from redraft.node.base.round_robin import portion
 from redraft.node.loop.latency.remote_parts import PartRequester, PartResponder
 from redraft.node.loop.latency.waits import Waits
 from redraft.node.services import NodeServices
@@ -17,6 +18,8 @@ QUIET_INTERVAL_NS = 1_000_000
 """The minimum time between updates while nothing is logged or sent, as when ticks only serve other clients' reads."""
 FRESH_NS = 1_000_000_000
 """An older request is updated only on Raft ticks, so that an outage of one shard does not slow down the others."""
+SLOW_PER_TICK = 512
+"""Beyond this number, the requests that are no longer fresh take turns at being updated."""
 _TIMER = attrgetter("timer")
 
 
@@ -75,10 +78,11 @@ class StageObserver:
             self._schedule_tick()
         if tracer.traces:
             waits, now_ns = Waits(self._node, self._coordinator), tracer.input_ns()
-            for session, traces in [*tracer.traces.items()]:
+            for session in portion([*tracer.traces], self._node.raft_ticks, SLOW_PER_TICK):
                 if session not in tracer.fresh:
                     self._update(session, waits, now_ns)
-                elif now_ns - traces[0].received_ns > FRESH_NS:
+            for session in [*tracer.fresh]:
+                if now_ns - tracer.traces[session][0].received_ns > FRESH_NS:
                     del tracer.fresh[session]
 
     def _update(self, session: Session, waits: Waits, now_ns: int) -> None:

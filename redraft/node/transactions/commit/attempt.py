@@ -129,6 +129,8 @@ class Attempt:
         self._ticks = 0
         """The ticks since it started or submitted its commands, or since a pool got its locks."""
         self._reports: list[Waiting] = []
+        self._handled: dict[int, object] = {}
+        """Each shard's last report, with its circumstances. A leader repeats it at every heartbeat."""
         self._partition: Partition
         self._done: dict[int, Done] = {}
         self._indexes: dict[int, Index] = {}
@@ -308,11 +310,15 @@ class Attempt:
         """Raise RestartError if some operations need not wait, or must not."""
         if (shard := shard_index_of(report.group)) in self.locks.grants:
             return
+        blocked = self.locks.blocked_shards()
+        situation = report, blocked, [*map(self._env.availability.placement_of, self.locks.shards)]
+        if self._handled.get(shard) == situation:
+            return
+        self._handled[shard] = situation
         users = [each for each in self.operations if shard in each.shards or shard in each.watched]
         affected = [each for each in users if shard in each.watched or each.keys.uses(report.keys)]
         # A pause, or a large transaction in doubt, divides a batch only by its lowest blocked shard.
         blocks_all = report.is_blocked and not report.is_reserved and len(affected) == len(users)
-        blocked = self.locks.blocked_shards()
         for each in () if blocks_all and min(blocked, default=shard) < shard else affected:
             obstacles: Hashable = shard, None if blocks_all else frozenset(each.keys.names() & report.keys)
             if shard in each.watched:
@@ -398,7 +404,7 @@ class Attempt:
         self._ticks, self._has_submitted = 0, True
         for operation in self.operations:
             operation.reserved_ticks = operation.waited_ticks = operation.abandoned_ticks = 0
-            operation.is_abandoned = False
+            operation.is_abandoned, operation.counted_tick = False, None
         terms = {grant.group: grant.term for grant in locks.grants.values()}
         header = TransactionHeader(self.id, env.node.id, terms, speculation.time_ms)
         is_local = self._has_sole_replicas()

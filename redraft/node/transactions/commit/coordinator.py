@@ -9,13 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Generator, Hashable
 from functools import partial
-from itertools import chain
+from itertools import filterfalse
 from operator import attrgetter
 
 from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
 from redraft.ids import NodeId
 from redraft.keyspace.key_set import KeySet
 from redraft.levels import KEY_LOCKS, PAUSE_REPORTS
+from redraft.node.base.round_robin import portion
 from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.transactions.commit.attempt import Attempt, batches_of
 from redraft.node.transactions.commit.environment import Environment
@@ -30,6 +31,8 @@ MAX_BATCH_WEIGHT = 4000
 """No more operations start together at this weight: a few time slices of work, or 4 MB."""
 FIRST_DELAY_NS, MAX_DELAY_NS = 4_000_000, 250_000_000
 """The delay of an operation doubles each time that a shard is not ready for it."""
+OPERATIONS_PER_TICK = 512
+"""A heartbeat checks the timeouts of this many operations of the queue, and of each attempt. They take turns."""
 ABANDONED = "TRYAGAIN the client stopped sending while its command waited for locked keys"
 _IS_ABANDONED = attrgetter("is_abandoned")
 
@@ -59,12 +62,16 @@ class Coordinator:
         """The keys of the waiting operations that cannot join a pool. Later pools must not overtake them."""
         self._behind_pools, self._next_pools = 0, KeySet()
         """The number and the keys of those that wait for the end of a pool."""
+        self._ticks = 0
+        self._waits: object = None
+        """What the attempts were waiting for at the last `_follow_waits`."""
         self.pools = Pools()
         self._may_overtake = True
         """Whether an attempt without priority has started since an operation last went to the front of the queue."""
 
     def enqueue(self, operation: Operation) -> None:
         """Queue an operation. One with priority goes first, but not twice in a row."""
+        operation.counted_tick = self._ticks
         if operation.has_priority and self._may_overtake:
             self._may_overtake = False
             self.queue.insert(0, operation)
@@ -81,8 +88,12 @@ class Coordinator:
                 attempt.on_vote(message)
             else:
                 attempt.receive(message)
-                if not isinstance(message, Granted | Done) and attempt.is_stuck:
-                    self.reconsider()
+                if (
+                    not isinstance(message, Granted | Done)
+                    and attempt.is_stuck
+                    and len(self.queue) <= OPERATIONS_PER_TICK
+                ):
+                    self.reconsider()  # a longer queue is left to `_follow_waits`
 
     def on_link_lost(self, peer: NodeId) -> None:
         """Give up the locks whose messages may be lost."""
@@ -140,6 +151,7 @@ class Coordinator:
     def _resume(self, operation: Operation) -> None:
         operation.is_delayed = operation.is_abandoned = False  # it has waited for work that is making progress
         operation.waited_ticks = operation.abandoned_ticks = 0
+        operation.counted_tick = self._ticks
         self.reconsider()
         self._env.messenger.schedule()
 
@@ -258,55 +270,74 @@ class Coordinator:
 
     def tick(self) -> None:
         """Enforce timeouts. Called once per heartbeat interval."""
+        self._ticks += 1
+        max_ticks, excused = self._env.messenger.max_wait_ticks, set[int]()
         for attempt in self.attempts.values():
             attempt.tick()
-        for operation in self.queue:
-            operation.queued_ticks += 1
-        self._limit_waits()
-        self._find_abandoned()
+            if is_excused := bool(max_ticks) and attempt.locks.is_excused:
+                excused.update(attempt.locks.shards)
+            if self._count_waits(self._due(attempt.operations), excused if is_excused else set()) and not is_excused:
+                attempt.locks.lose([*attempt.locks.claims])  # it treats that as the loss of its leaders
+            # One with other operations keeps its place in the lock queues.
+            attempt.must_restart |= all(map(_IS_ABANDONED, attempt.operations)) and not attempt.locks.has_all
+        self._tick_queue(excused)
         if self.pools.hot:
             self.pools.tick(self._env.messenger.is_late)
         self._runnable = dict.fromkeys(self.attempts)
-        self.reconsider()
-        if errors := self._env.availability.tick({shard for each in self.queue for shard in each.shards}):
-            for operation in self.queue:
-                if not operation.shards.isdisjoint(errors):
-                    operation.refuse(errors)
-                    operation.map_version = 0
+        self._follow_waits()
 
-    def _limit_waits(self) -> None:
-        """End the operations that have waited for too long. An attempt treats that as the loss of its leaders."""
-        max_ticks, excused = self._env.messenger.max_wait_ticks, set[int]()
-        if max_ticks and self._env.node.table.level < PAUSE_REPORTS:
-            return  # any wait may be for the end of a CLIENT PAUSE
-        for attempt in self.attempts.values():
-            if max_ticks and attempt.locks.is_excused:
-                excused.update(*[each.shards for each in attempt.operations])
-                continue
-            for operation in attempt.operations:
-                operation.waited_ticks += 1
-            if any(each.waited_ticks > max_ticks for each in attempt.operations):
-                attempt.locks.lose([*attempt.locks.claims])
-        waiting = [*self.queue, *self.prefetching]
-        for operation in waiting:
-            operation.waited_ticks += not excused or excused.isdisjoint(operation.shards)
-        if overdue := [each for each in waiting if each.waited_ticks > max_ticks]:
-            self.queue = [each for each in self.queue if each.waited_ticks <= max_ticks]
+    def _due(self, operations: list[Operation]) -> dict[Operation, int]:
+        """Take the operations whose turn it is, each with the ticks since its last."""
+        due = {}
+        for operation in portion(operations, self._ticks, OPERATIONS_PER_TICK):
+            due[operation] = 1 if operation.counted_tick is None else self._ticks - operation.counted_tick
+            operation.counted_tick = self._ticks
+        return due
+
+    def _tick_queue(self, excused: set[int]) -> None:
+        due, is_late = self._due(self.queue), self._env.messenger.is_late
+        if overdue := self._count_waits(due | self._due([*self.prefetching]), excused):
+            self.queue = [*filterfalse({*overdue}.__contains__, self.queue)]
             for operation in overdue:
+                due.pop(operation, None)
                 self.prefetching.pop(operation, None)
                 operation.fail(NO_LEADER)
+        errors = self._env.availability.tick({shard for each in due for shard in each.shards})
+        has_changed = bool(overdue or errors)
+        for operation, ticks in due.items():
+            may_wait = self._obstacles and not is_late(operation.queued_ticks)
+            operation.queued_ticks += ticks
+            if operation.is_abandoned or (may_wait and is_late(operation.queued_ticks)):
+                has_changed = True
+            if not operation.shards.isdisjoint(errors):
+                operation.refuse(errors)
+                operation.map_version = 0
+        if has_changed:
+            self.reconsider()
 
-    def _find_abandoned(self) -> None:
-        """Mark the waiting operations of clients that have left. One that has only closed its sending side looks the
-        same, so they first get an election timeout or, unless they compete for keys, as long as a failover takes."""
-        settings = self._env.node.settings
-        for operation in chain(self.queue, *[each.operations for each in self.attempts.values()]):
+    def _count_waits(self, due: dict[Operation, int], excused: set[int]) -> list[Operation]:
+        """Return the operations that have waited for too long, and mark those of clients that have left.
+
+        A client that has only closed its sending side looks the same, so its operation first gets an election timeout
+        or, unless it competes for keys, as long as a failover takes.
+        """
+        settings, max_ticks = self._env.node.settings, self._env.messenger.max_wait_ticks
+        may_be_paused = max_ticks and self._env.node.table.level < PAUSE_REPORTS
+        for operation, ticks in due.items():
+            if not may_be_paused and excused.isdisjoint(operation.shards):
+                operation.waited_ticks += ticks
             if (session := operation.session).closed or session.details.has_input_ended:
-                operation.abandoned_ticks += 1
+                operation.abandoned_ticks += ticks if operation.abandoned_ticks else 1
                 limit_ms = settings.election_timeout if operation.has_waited else HOLD_MS
                 operation.is_abandoned = operation.abandoned_ticks * settings.heartbeat_interval > limit_ms
-        for attempt in self.attempts.values():  # one with other operations keeps its place in the lock queues
-            attempt.must_restart |= all(map(_IS_ABANDONED, attempt.operations)) and not attempt.locks.has_all
+        return [each for each in due if each.waited_ticks > max_ticks]
+
+    def _follow_waits(self) -> None:
+        """Reconsider the queue; a long one only if the attempts wait for something else, or an outage has ended."""
+        attempts = [(each.id, each.is_stuck, each.locks.obstacles()) for each in self.attempts.values()]
+        earlier, self._waits = self._waits, (attempts, [*self._env.availability.outages])
+        if earlier != self._waits or len(self.queue) <= OPERATIONS_PER_TICK:
+            self.reconsider()
 
     def _drop(self, operation: Operation) -> None:
         operation.fail(ABANDONED)

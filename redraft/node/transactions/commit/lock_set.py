@@ -151,6 +151,11 @@ class LockSet:
         return (claim.waiting is not None and claim.waiting.is_blocked) or self._messenger.is_late(claim.silent_ticks)
 
     @property
+    def shards(self) -> Iterable[int]:
+        """The shards that it needs, apart from extensions."""
+        return self._wanted.keys()
+
+    @property
     def has_all(self) -> bool:
         """Whether no lock is missing, apart from extensions."""
         return self._wanted.keys() <= self.grants.keys()
