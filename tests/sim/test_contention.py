@@ -32,14 +32,15 @@ def test_throughput_holds_and_work_per_operation_does_not_grow(workload, distrib
         peak = max(peak, per_second)
 
 
-def test_pools_span_shards_with_different_replicas():
-    crowd = Crowd("MULTI of 2", "accounts", nodes=6, shards=12)
-    crowd.grow(SATURATING)
-    few = crowd.count()
-    crowd.grow(30 * SATURATING)
-    many = crowd.count()
-    assert many.per_second > 1.5 * few.per_second
-    assert many.calls_per_operation < few.calls_per_operation
+@pytest.mark.parametrize("distribution", ["accounts", "zipf", "hot"])
+def test_throughput_holds_on_six_nodes_with_different_replicas(distribution):
+    crowd, counts = Crowd("MULTI of 2", distribution, nodes=6, shards=12), []
+    for factor in (1, 2, 4, 10, 30):
+        crowd.grow(factor * SATURATING)
+        counts.append(crowd.count())
+        assert counts[-1].per_second > 0.8 * max(counts).per_second, counts
+    assert counts[-1].per_second > 1.5 * counts[0].per_second
+    assert counts[-1].calls_per_operation < counts[0].calls_per_operation
 
 
 @pytest.mark.parametrize("workload", ["MULTI of 2", "script of 2"])

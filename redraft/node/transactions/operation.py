@@ -43,6 +43,8 @@ class Operation(ABC):
         """Whether other operations have had its keys, at this node or at a leader."""
         self.is_pooled = False
         """Whether it shares a transaction with all others that have waited (`commit.pools`)."""
+        self.has_regrouped = False
+        """Whether it was the first of a pool that has started again with more operations."""
         self.may_guess_shards = True
         """Whether to lock shards that only a prediction has led to."""
         self.obstacles: Hashable = None

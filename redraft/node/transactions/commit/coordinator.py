@@ -18,7 +18,7 @@ from redraft.keyspace.key_set import KeySet
 from redraft.levels import KEY_LOCKS, PAUSE_REPORTS
 from redraft.node.base.round_robin import portion
 from redraft.node.forwarding.forwarder import HOLD_MS
-from redraft.node.transactions.commit.attempt import Attempt, batches_of
+from redraft.node.transactions.commit.attempt import MAX_BATCH_WEIGHT, Attempt, batches_of
 from redraft.node.transactions.commit.environment import Environment
 from redraft.node.transactions.commit.local_reads import read_merged
 from redraft.node.transactions.commit.pacer import Pacer
@@ -27,8 +27,6 @@ from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.prefetch import operation_keys
 from redraft.node.transport.transaction_messages import Done, Granted, LockReply, Vote
 
-MAX_BATCH_WEIGHT = 4000
-"""No more operations start together at this weight: a few time slices of work, or 4 MB."""
 FIRST_DELAY_NS, MAX_DELAY_NS = 4_000_000, 250_000_000
 """The delay of an operation doubles each time that a shard is not ready for it."""
 OPERATIONS_PER_TICK = 512
@@ -65,7 +63,7 @@ class Coordinator:
         self._ticks = 0
         self._waits: object = None
         """What the attempts were waiting for at the last `_follow_waits`."""
-        self.pools = Pools()
+        self.pools = Pools(lambda: len(env.node.config.metadata.nodes))
         self._may_overtake = True
         """Whether an attempt without priority has started since an operation last went to the front of the queue."""
 

@@ -13,11 +13,15 @@ from collections.abc import Callable, Hashable, Iterable
 from itertools import chain
 
 from redraft.keyspace.key_set import KeySet
-from redraft.node.transactions.commit.attempt import Attempt
+from redraft.node.transactions.commit.attempt import MAX_BATCH_WEIGHT, Attempt
 from redraft.node.transactions.operation import Operation
 
 MIN_OPERATIONS, MIN_KEYS = 8, 24
 """Pooling begins when this many operations wait, with this many keys in all. It ends at half of either."""
+FEW_NODES, SCATTERED_FACTOR = 3, 10
+"""With more nodes, it takes this many times the operations, unless a third of their keys are repeats. The pools of
+all nodes run one at a time, so small ones complete less than the concurrent transactions that they replace."""
+REGROUP_TICKS = 3
 HOT_KEYS_FACTOR = 8
 """The keys of earlier pools are forgotten once they outnumber those of the latest by this factor."""
 
@@ -26,31 +30,51 @@ def _size(keys: KeySet) -> int:
     return len(keys.reads) + len(keys.writes)
 
 
+def _regroups(pool: Attempt, queue: list[Operation]) -> bool:
+    """Decide whether a new pool gives up its place to take in the operations that have just missed it. It does so once.
+    Otherwise a node's clients would stay divided between two alternating pools."""
+    first = pool.operations[0]
+    if first.has_regrouped or pool.locks.grants or pool.locks.ticks > REGROUP_TICKS or pool.weight >= MAX_BATCH_WEIGHT:
+        return False
+    first.has_regrouped = 4 * [each.kind for each in queue].count(first.kind) >= len(pool.operations)
+    return first.has_regrouped
+
+
 class Pools:
     """Decides which of a coordinator's operations are pooled."""
 
-    def __init__(self) -> None:
+    def __init__(self, count_nodes: Callable[[], int]) -> None:
+        self._count_nodes = count_nodes
         self.min_operations, self.min_keys = MIN_OPERATIONS, MIN_KEYS
         self.running: set[Hashable] = set()
         """The kinds that have an attempt which is not stuck."""
         self.hot: dict[Hashable, KeySet] = {}
-        """By kind, the keys that several operations of a recent pool have used."""
+        """By kind, the keys of the operations that have shared one with another operation of a recent pool."""
         self._idle_ticks: dict[Hashable, int] = {}
 
     def review(self, queue: list[Operation], attempts: Iterable[Attempt]) -> list[Attempt]:
         """Pool the waiting operations if they are many. Returns the attempts that must restart for that."""
         competing = [each for each in attempts if each.is_competing]
         operations = chain(queue, *[each.operations for each in competing])
-        if not self._are_many(waiting := [each for each in operations if each.has_waited and each.may_be_pooled]):
+        waiting = [each for each in operations if each.has_waited and each.may_be_pooled]
+        if not (self.hot or self._are_many(waiting)):
             return []
         for operation in waiting:
             operation.is_pooled = True
-        return [each for each in competing if not each.is_pool and any(op.is_pooled for op in each.operations)]
+        return [
+            each
+            for each in competing
+            if (_regroups(each, queue) if each.is_pool else any(op.is_pooled for op in each.operations))
+        ]
 
     def _are_many(self, operations: list[Operation], share: float = 1) -> bool:
         if len(operations) < self.min_operations * share:
             return False
-        return sum([_size(each.keys) for each in operations]) >= self.min_keys * share
+        uses = sum([_size(each.keys) for each in operations])
+        if self._count_nodes() <= FEW_NODES or len(operations) >= SCATTERED_FACTOR * self.min_operations * share:
+            return uses >= self.min_keys * share
+        repeats = uses - len({name for each in operations for name in each.keys.names()})
+        return 3 * repeats >= uses * share
 
     def admit(self, operation: Operation) -> None:
         """Pool a queued operation if it uses a hot key."""
@@ -69,8 +93,9 @@ class Pools:
             if self._are_many(operations := [each for attempt in attempts for each in attempt.operations], 0.5):
                 uses = Counter(chain.from_iterable([each.keys.names() for each in operations]))
                 shared = {name for name, count in uses.items() if count > 1}
-                for attempt in attempts:
-                    keys.update(KeySet(attempt.locks.keys.reads & shared, attempt.locks.keys.writes & shared))
+                for operation in operations:
+                    if operation.keys.uses(shared):
+                        keys.update(operation.keys)
                 if _size(earlier) < HOT_KEYS_FACTOR * len(uses):
                     keys.update(earlier)
                 self.hot[kind] = keys
