@@ -156,7 +156,8 @@ class PartResponder:
             if stage is None or self._node.steady_ms - each.since_ms > MAX_PART_MS:
                 self._report(each, is_final=True)
             else:
-                each.timer.enter(stage, now_ns)
+                if stage != each.timer.stage:
+                    each.timer.enter(stage, now_ns)
                 self.timed.append(each)
 
     def _follow_request(self, timed: _Timed, waits: Waits) -> str | None:

@@ -27,6 +27,7 @@ class Waits(msgspec.Struct):
     _node: NodeServices[ShardContext]
     _coordinator: Coordinator
     _coordinated: dict[Session, Attempt | Operation] | None = None
+    _stages: dict[Attempt | Operation, str] = {}
     _parts: list[tuple[Session, set[Session]]] | None = None
 
     @property
@@ -68,7 +69,9 @@ class Waits(msgspec.Struct):
         if session.blocked.kind.is_lock_stage:
             return LOCKS
         if (work := self.work_of(session)) is not None:
-            return self._operation_stage(work)
+            if work not in self._stages:
+                self._stages[work] = self._operation_stage(work)
+            return self._stages[work]
         for shard_ctx in self._node.awake if session.blocked is HELD else ():
             if (shard_ctx.reads.rounds or shard_ctx.reads.queued) and shard_ctx.reads.has_reader(session):
                 return REPLICATION
