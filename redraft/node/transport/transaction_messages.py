@@ -176,6 +176,8 @@ class Decide(ShardMessage, frozen=True):
     commits: bool
     time_ms: int = 0
     """The latest time of its votes."""
+    may_wait: bool = False
+    """Whether its clients have their replies, and the COMMIT may be logged with the next transaction's PREPARE."""
 
 
 class Inquire(ShardMessage, frozen=True):

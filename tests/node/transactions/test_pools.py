@@ -72,3 +72,28 @@ def test_a_half_closed_client_waits_for_contended_keys_only_briefly(wait_ms):
         assert (client.replies(), run(fleet, f"GET {C}")) == ([b"OK", b"PONG"], [b"1"])
     else:
         assert ([*map(str, client.replies())], client.closed, run(fleet, f"GET {C}")) == ([ABANDONED], True, [None])
+
+
+@pytest.mark.parametrize("cause", ["heartbeat", "reader", "writer", "next transaction"])
+def test_the_commit_of_a_large_batch_waits_briefly_for_the_next_entry(cause):
+    fleet = sharded_fleet()
+    keyspace = fleet[2].node.shards[1].shard.keyspace
+    with mock.patch.object(LockSet, "acquire", return_value=False):
+        start(fleet, f"MSET {key_in(1, 'other')} 0 {C} 0", node=3)
+        fleet.settle()
+    clients = [fleet[1].connect() for _ in range(6)]
+    for client in clients:
+        fleet[1].node.receive(client.session, f"MSET {A} 1 {B} 1\r\n".encode())
+    fleet.settle()
+    assert [each.replies() for each in clients] == [[b"OK"]] * 6
+    assert keyspace.ledger.keyed
+    if cause == "heartbeat":
+        fleet.pass_time(RAFT_TICK_MS)
+    elif cause == "next transaction":
+        start(fleet, f"MSET {key_in(1, 'next')} 0 {key_in(2, 'next')} 0", node=2)
+        fleet.settle()
+    else:
+        client = start(fleet, f"GET {B}" if cause == "reader" else f"GETDEL {B}", node=2)
+        fleet.settle()
+        assert client.replies() == [b"1"]
+    assert not keyspace.ledger.keyed

@@ -29,6 +29,7 @@ from redraft.node.transactions.ballot import Ballot
 from redraft.node.transactions.commit.environment import Environment
 from redraft.node.transactions.commit.local_reads import read_locally
 from redraft.node.transactions.commit.lock_set import LockSet
+from redraft.node.transactions.commit.pacer import FEW_OPERATIONS
 from redraft.node.transactions.commit.partition import Partition, execution_order
 from redraft.node.transactions.commit.speculation import RestartError, Speculation
 from redraft.node.transactions.execution import Execution
@@ -473,8 +474,11 @@ class Attempt:
                     self._inquired.add(shard)
                     ballot.inquire(group)
             yield
+        is_large = self.is_pool or len(self.operations) > FEW_OPERATIONS
+        may_wait = is_large and len(self._indexes) == len(ballot.header.terms)
         for claim in self.locks.claims.values():
-            self._env.messenger.send(claim.leader, Decide(claim.group, self.id, ballot.commits, ballot.time_ms))
+            decision = Decide(claim.group, self.id, ballot.commits, ballot.time_ms, may_wait)
+            self._env.messenger.send(claim.leader, decision)
         if not ballot.commits:
             raise _AbortedError
 

@@ -72,6 +72,8 @@ class Participant:
         """Messages that were put back into the inbox after waiting for their cold values."""
         self._stepped_at: AppliedPoint | None = None
         """The log position at the last step, if only an applied entry can give the next one work."""
+        self._deferred: list[Decide] = []
+        """Decisions that wait to share a Raft round with the next entry. To the protocol, they have not arrived."""
         self._pollers: dict[NodeId, None] = {}
 
     @property
@@ -89,6 +91,7 @@ class Participant:
         self.branches.revoke(self.branches.by_ticket.values())
         self.outcomes.on_leadership_lost()
         self._pollers.clear()
+        self._deferred.clear()
         self._stepped_at = None
 
     # Messages.
@@ -101,7 +104,10 @@ class Participant:
             if self._messenger.reaches(sender):
                 self.branches.enqueue(sender, message)
         elif isinstance(message, Decide):
-            self.outcomes.on_decision(message)
+            if message.may_wait and message.transaction_id in self.outcomes.doubts:
+                self._deferred.append(message)
+            else:
+                self.outcomes.on_decision(message)
         elif isinstance(message, Inquire):
             if (vote := self.outcomes.answer(message)) is not None:
                 self._messenger.send(sender, vote)
@@ -171,12 +177,26 @@ class Participant:
         if self.branches.waiting or self._pollers:
             self._check_available()
         self.branches.step()
+        if self._deferred and not self._may_defer():
+            self._take_deferred()
+            is_settled &= self.outcomes.step()
         is_settled = is_settled and not (self._pollers or self._locks.must_poll)
         self._stepped_at = self._shard.applied if is_settled else None
+
+    def _may_defer(self) -> bool:
+        """Whether nothing waits for a lock or is being logged, and another transaction is about to submit."""
+        if self._locks.contended or self.branches.waiting or self._shard.has_writes():
+            return False
+        return any(each.submit is None for each in self.branches.by_ticket.values())
+
+    def _take_deferred(self) -> None:
+        while self._deferred:
+            self.outcomes.on_decision(self._deferred.pop())
 
     def tick(self) -> None:
         """Enforce timeouts. Called once per heartbeat interval."""
         self._shard_ctx.activate()
+        self._take_deferred()
         self.outcomes.tick()
         self._find_stalled()
         self.branches.tick()
