@@ -318,6 +318,10 @@ class Attempt:
         if self._handled.get(shard) == situation:
             return
         self._handled[shard] = situation
+        if self.is_pool and self.operations[0].obstacles and not (blocked or report.is_blocked):
+            for each in self.operations:
+                each.obstacles = None
+            raise RestartError  # the parts into which a pause has divided a pool join again
         users = [each for each in self.operations if shard in each.shards or shard in each.watched]
         affected = [each for each in users if shard in each.watched or each.keys.uses(report.keys)]
         # A pause, or a large transaction in doubt, divides a batch only by its lowest blocked shard.
