@@ -76,13 +76,19 @@ def test_repeated_cuts_do_not_starve_the_transfers():
 def test_a_pause_does_not_multiply_the_attempts():
     crowd = Crowd("MULTI of 2", "accounts")
     crowd.grow(900)
-    before = crowd.count()
+
+    def completed():  # over enough pools that one more or less does not matter
+        earlier = crowd.completed
+        crowd.cluster.run(5 * SECOND)
+        return crowd.completed - earlier
+
+    before = completed()
     for machine in crowd.cluster.up():
         crowd.round_trips(machine, [("CLIENT", "PAUSE", 3000, "WRITE")])
     crowd.cluster.run(5 * SECOND // 2)
     assert max(len(each.attempts) for each in coordinators(crowd)) < 40
-    crowd.cluster.run(4 * SECOND)
-    assert crowd.count().per_second > 0.8 * before.per_second
+    crowd.cluster.run(SECOND)
+    assert completed() > 0.8 * before
 
 
 @pytest.mark.parametrize("is_paused", [False, True])
