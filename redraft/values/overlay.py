@@ -35,6 +35,9 @@ class Overlay(MutableMapping[Key, Item]):
     def __iter__(self) -> Iterator[Key]:
         return chain(filterfalse(self._removed.__contains__, self._base), self._added)
 
+    def __reversed__(self) -> Iterator[Key]:
+        return reversed([*self])
+
     def _is_in_place(self, key: Key) -> bool:
         return key in self._base and key not in self._removed
 
@@ -56,7 +59,12 @@ class Overlay(MutableMapping[Key, Item]):
 
     def copy(self) -> dict[Key, Item]:
         """A dict of the base's type."""
-        return type(self._base)(self.items())
+        merged = self._base.copy()
+        merged.update(self._replaced)
+        for key in self._removed:
+            del merged[key]
+        merged.update(self._added)
+        return merged
 
     def __sizeof__(self) -> int:
         return self._base.__sizeof__() + self._added.__sizeof__()

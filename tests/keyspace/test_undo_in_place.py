@@ -31,7 +31,8 @@ WRITES = {
         f"JSON.SET k $ {DOCUMENT}",
         "JSON.SET k $.o.m{0} {1} | JSON.DEL k $.o.m{0} | JSON.DEL k $.a[{0},{1}] | JSON.ARRINSERT k $.a 0 {0} {1}"
         " | JSON.ARRAPPEND k $.a {0} {1} | JSON.ARRTRIM k $.a 1 9 | JSON.MSET k $.o.m{0} 1 k $.o.m{1} 2"
-        " | JSON.MSET k $.o.m{0} {1} | JSON.CLEAR k $.o | COPY k other REPLACE",
+        " | JSON.MSET k $.o.m{0} {1} | JSON.CLEAR k $.o | COPY k other REPLACE | JSON.DEL k $..m{0}"
+        ' | JSON.SET k $.m{0} {{"m{1}":1,"x":2}}',
     ),
     "hyperloglog": ("PFADD k a", "PFADD k {step} {old} | PFCOUNT k | PFDEBUG TODENSE k | PFMERGE k k"),
     "string": (
@@ -81,6 +82,27 @@ def test_a_rollback_leaves_no_trace(kind: str, paged_value_bytes: int, seed: int
         shell.image.settle()
         shell.keyspace.check()
         assert shell.maybe_contents() == untouched.maybe_contents()
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "JSON.GET k", "JSON.GET k INDENT _ $.o", "JSON.GET k $..*", "JSON.GET k $[?(@==$.same)]", "JSON.OBJLEN k .o",
+        "JSON.OBJKEYS k $.o", "JSON.STRLEN k .o", "JSON.RESP k", "JSON.CLEAR k $.o", "JSON.SET k $.o.m1 7", "DUMP k",
+        'JSON.MERGE k $ {"o":{"m0":null,"m1":2}}', "JSON.ARRLEN k .o", "JSON.DEL k $.o", "COPY k other",
+    ],
+)  # fmt: skip
+def test_speculation_sees_objects_without_their_removed_members(line: str) -> None:
+    results = []
+    for speculates in False, True:
+        shell = BareShell()
+        shell("JSON.SET", "k", "$", DOCUMENT)
+        shell("JSON.SET", "k", "$.same", json.dumps({f"m{each}": each for each in range(9) if each != 1}))
+        undo_log = speculates and KeyspaceUndoLog(shell.keyspace)
+        assert shell("JSON.DEL", "k", "$.o.m1") == shell("JSON.DEL", "k", "$.a") == 1
+        results.append((shell(*line.split()), shell.maybe_contents()))
+    undo_log.undo()
+    assert results[0] == results[1]
 
 
 @pytest.mark.parametrize("consumers", [1, 40])

@@ -27,7 +27,7 @@ from redraft.values.json import text
 from redraft.values.json.document import Document, Edit, Location, Put, Remove
 from redraft.values.json.path import Path, location_of
 from redraft.values.json.path_syntax import ROOTS, parse_path
-from redraft.values.json.text import Json, Parsed, decode, encode
+from redraft.values.json.text import OBJECTS, Json, Parsed, decode, encode
 
 NOT_AT_ROOT = "ERR new objects must be created at the root"
 NOT_STATIC = "ERR wrong static path: a new member needs a path without wildcards, filters, slices or unions"
@@ -43,7 +43,7 @@ def _new_member(root: Json, text_bytes: int, path: Path) -> list[Location]:
     if not isinstance(name, str):
         raise CommandError("ERR array index out of range")
     parents = Path(path.segments[:-1]).find(root, text_bytes)
-    return [(*location_of(parent), name) for parent in parents if type(parent[0]) is dict]
+    return [(*location_of(parent), name) for parent in parents if type(parent[0]) in OBJECTS]
 
 
 def _targets(root: Json, text_bytes: int, path: Path, condition: bytes = b"") -> list[Location]:
@@ -126,7 +126,7 @@ def mset(context: Context, argv: list[bytes]) -> Reply:
 
 def _merged(target: Json, patch: Json, location: Location, max_depth: int) -> Iterator[Edit]:
     """The edits of a merge patch (RFC 7396)."""
-    if type(patch) is not dict or type(target) is not dict:
+    if type(patch) not in OBJECTS or type(target) not in OBJECTS:
         yield Put(location, Parsed(encode(_without_nulls(patch)), max_depth))
         return
     for name, value in patch.items():
@@ -137,7 +137,7 @@ def _merged(target: Json, patch: Json, location: Location, max_depth: int) -> It
 
 
 def _without_nulls(patch: Json) -> Json:
-    if type(patch) is not dict:
+    if type(patch) not in OBJECTS:
         return patch
     return {name: _without_nulls(value) for name, value in patch.items() if value is not None}
 

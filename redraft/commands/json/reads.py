@@ -27,7 +27,7 @@ from redraft.values.json import text
 from redraft.values.json.document import SMALL_BYTES, Document
 from redraft.values.json.path import Path, Walk, select
 from redraft.values.json.path_syntax import ROOTS, parse_path
-from redraft.values.json.text import TYPE_NAMES, Json, Layout, are_equal, decode, encode
+from redraft.values.json.text import OBJECTS, TYPE_NAMES, Json, Layout, are_equal, decode, encode
 
 MAX_PATHS = 256
 MAX_WHITESPACE_BYTES = 256
@@ -142,13 +142,16 @@ def _describe(
             return None
         raise CommandError(NO_KEY)
     values = [match[0] for match in find(context, key, document, parsed)]
+    kinds = OBJECTS if kind is dict else (kind,)
     if not parsed.is_legacy:
-        return collect(context.replies, _once_each(lambda each: describe(each) if type(each) is kind else None, values))
+        return collect(
+            context.replies, _once_each(lambda each: describe(each) if type(each) in kinds else None, values)
+        )
     if not values:
         if needs_match:
             raise no_path(path)
         return None
-    if type(values[0]) is not kind:
+    if type(values[0]) not in kinds:
         raise wrong_value(TYPE_NAMES[kind], values[0])
     return describe(values[0])
 
@@ -205,7 +208,7 @@ def type_(context: Context, argv: list[bytes]) -> Reply:
 
 
 def _as_reply(value: Json) -> Reply:
-    if type(value) is dict:
+    if type(value) in OBJECTS:
         return [Status(b"{"), *chain.from_iterable((name.encode(), _as_reply(each)) for name, each in value.items())]
     if type(value) is list:
         return [Status(b"["), *map(_as_reply, value)]

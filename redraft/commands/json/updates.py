@@ -144,7 +144,7 @@ def strappend(context: Context, argv: list[bytes]) -> Reply:
 @_shrink("JSON.CLEAR", -2, summary="Empty containers, and set numbers to 0", syntax="key [path]", events="d json.clear")
 def clear(context: Context, argv: list[bytes]) -> Reply:
     def update(location: Location, value: Json) -> tuple[Location | None, Edit | None]:
-        empty = type(value)() if type(value) in CONTAINERS else 0
+        empty: Json = 0 if type(value) in NUMBERS else [] if type(value) is list else {}
         return (location, _scalar(location, empty)) if value else (None, None)
 
     results, _ = _update_each(context, argv[1], _optional_path(argv, 3), (*CONTAINERS, *NUMBERS), "", update)

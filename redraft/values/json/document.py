@@ -16,7 +16,8 @@ from typing import Any, ClassVar, NamedTuple, Self, TypeAlias
 from redraft.errors import CommandError, CorruptDataError
 from redraft.values import codec
 from redraft.values.json import text
-from redraft.values.json.text import CONTAINERS, Json, Parsed, decode, encode, tree_bytes
+from redraft.values.json.text import CONTAINERS, OBJECTS, Json, Parsed, decode, encode, tree_bytes
+from redraft.values.overlay import overlay
 from redraft.values.sizes import allocated, string_bytes
 from redraft.values.value import Payload, Undo
 
@@ -81,8 +82,7 @@ class Document:
         self._tree_bytes = 0
         self._owned: set[int] | None = None
         """The ids of the containers that no copy shares; None if there was no copy."""
-        self._undo_log: dict[int, Undo] | None = None
-        """The undo actions by their number, or by the negated id of the object that they restore whole."""
+        self._undo_log: list[Undo] | None = None
         self.counted_bytes = 0
 
     def __len__(self) -> int:
@@ -164,14 +164,28 @@ class Document:
                     self._splice(array, stop, len(array))
                     self._splice(array, 0, start)
         for location, keys in removed.items():
-            self._remove(self._own(location), keys)
+            self._remove(self._own_for_removal(location), keys)
+
+    def _own_for_removal(self, location: Location) -> Json:
+        """Like `_own`, but during speculation an overlay takes the place of an object."""
+        container = self._own(location)
+        if self._undo_log is None or type(container) is not dict:
+            return container
+        view = overlay(container)
+        if location:
+            parent = self._own(location[:-1])
+            self._undo_log.append(partial(parent.__setitem__, location[-1], container))
+            parent[location[-1]] = view
+        else:
+            self._tree = view
+        if self._owned is not None:
+            self._owned.add(id(view))
+        return view
 
     def _remove(self, parent: Json, keys: list[Any]) -> None:
         entries = b",".join([_entry(parent, key, encode(parent[key])) for key in keys])
         self._account(b"", entries + b"," * (len(parent) > len(keys)))
-        if type(parent) is dict:
-            if self._undo_log is not None and -id(parent) not in self._undo_log:
-                self._undo_log[-id(parent)] = partial(_refill, parent, parent.copy())
+        if type(parent) in OBJECTS:
             for key in keys:
                 del parent[key]
         else:  # each `del` would move the rest of the array
@@ -183,7 +197,7 @@ class Document:
         if self._undo_log is not None:
             first = min(start, len(array))
             undo = partial(array.__setitem__, slice(first, first + len(elements)), array[start:stop])
-            self._undo_log[len(self._undo_log)] = undo
+            self._undo_log.append(undo)
         array[start:stop] = elements
 
     def _account(self, added: bytes, removed: bytes) -> None:
@@ -201,10 +215,10 @@ class Document:
             self._tree, self.text_bytes, self._tree_bytes, self._owned = decode(new), len(new), tree_bytes(new), None
             return
         parent, key = self._own(location[:-1]), location[-1]
-        is_new = type(parent) is dict and key not in parent
+        is_new = type(parent) in OBJECTS and key not in parent
         if self._undo_log is not None:
             undo = partial(parent.pop, key, None) if is_new else partial(parent.__setitem__, key, parent[key])
-            self._undo_log[len(self._undo_log)] = undo
+            self._undo_log.append(undo)
         if is_new:
             self._account(_entry(parent, key, new) + b"," * bool(parent), b"")
         else:
@@ -238,10 +252,10 @@ class Document:
     def begin_tracking(self) -> Undo:
         """Record how to undo each change to a container, and return a function that undoes them all."""
         saved = self._text, self._tree, self._tree_bytes, self.text_bytes, self._owned
-        undo_log = self._undo_log = dict[int, Undo]()
+        undo_log = self._undo_log = list[Undo]()
 
         def restore() -> None:
-            for each in reversed(undo_log.values()):
+            for each in reversed(undo_log):
                 each()
             self._text, self._tree, self._tree_bytes, self.text_bytes, self._owned = saved
             self._undo_log = None
@@ -275,12 +289,6 @@ class Document:
         assert self._text or self._tree_bytes == tree_bytes(self.text())
 
 
-def _refill(members: dict[str, Json], saved: dict[str, Json]) -> None:
-    """A dict cannot put a removed member back in its place."""
-    members.clear()
-    members.update(saved)
-
-
 def _added_bytes(edit: Put | Splice) -> int:
     if isinstance(edit, Splice):
         return 0 if edit.elements == NO_ELEMENTS else len(edit.elements.text) - 1
@@ -293,17 +301,17 @@ def _depth(edit: Edit) -> int:
 
 def _entry(parent: Json, key: str | int, value: bytes) -> bytes:
     """The text of a member or an element."""
-    return encode(key) + b":" + value if type(parent) is dict else value
+    return encode(key) + b":" + value if type(parent) in OBJECTS else value
 
 
 def _pieces(tree: Json, levels: int) -> Iterator[bytes]:
     if type(tree) not in CONTAINERS or not tree or not (levels or len(tree) > SLICE_CHILDREN):
         yield encode(tree)
         return
-    is_object = type(tree) is dict
+    is_object = type(tree) in OBJECTS
     entries, separator = iter(tree.items() if is_object else tree), b"{" if is_object else b"["
     if len(tree) > SLICE_CHILDREN:
-        while some := type(tree)(islice(entries, SLICE_CHILDREN)):
+        while some := (dict if is_object else list)(islice(entries, SLICE_CHILDREN)):
             yield separator + encode(some)[1:-1]
             separator = b","
     for entry in entries:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from redraft.errors import CommandError
 from redraft.values.json.document import Location
-from redraft.values.json.text import CONTAINERS, NUMBERS, Json, are_equal, encode
+from redraft.values.json.text import CONTAINERS, NUMBERS, OBJECTS, TYPE_NAMES, Json, are_equal, encode
 
 FREE_STEPS, STEPS_PER_BYTE, MAX_STEPS = 2000, 16, 10_000_000
 """A query may visit this many values, and more in a large document."""
@@ -107,7 +107,7 @@ def select(walk: Walk, segments: Iterable[Segment], start: Json) -> list[Match]:
             node = parent[0]
             for selector in selectors:
                 if type(selector) is str:
-                    if type(node) is dict and selector in node:
+                    if type(node) in OBJECTS and selector in node:
                         matches.append((node[selector], parent, selector))
                 elif type(selector) is int:
                     if type(node) is list and -len(node) <= selector < len(node):
@@ -121,9 +121,9 @@ def select(walk: Walk, segments: Iterable[Segment], start: Json) -> list[Match]:
 
 
 def _keys(walk: Walk, node: Json, selector: Any) -> Iterable[str | int]:
-    keys = node if type(node) is dict else range(len(node))
+    keys = node if type(node) in OBJECTS else range(len(node))
     if isinstance(selector, slice):
-        if type(node) is dict or selector.step == 0:
+        if type(node) in OBJECTS or selector.step == 0:
             return ()
         keys, selector = keys[selector], None
     walk.charge(len(keys))
@@ -136,7 +136,7 @@ def _containers(walk: Walk, matches: list[Match]) -> Iterator[Match]:
     while unvisited:
         yield (parent := unvisited.pop())
         walk.charge(len(node := parent[0]))
-        keys = reversed(node if type(node) is dict else range(len(node)))
+        keys = reversed(node if type(node) in OBJECTS else range(len(node)))
         unvisited += [(node[key], parent, key) for key in keys if type(node[key]) in CONTAINERS]
 
 
@@ -145,7 +145,7 @@ def _containers(walk: Walk, matches: list[Match]) -> Iterator[Match]:
 
 def compare(walk: Walk, sign: str, left: Json, right: Json) -> bool:
     """Evaluate a comparison."""
-    if type(left) in CONTAINERS and type(right) is type(left):
+    if type(left) in CONTAINERS and TYPE_NAMES.get(type(right)) == TYPE_NAMES[type(left)]:
         walk.charge(len(encode(left)) // 4)
     elif type(left) is str and type(right) is str:
         walk.charge(min(len(left), len(right)) // BYTES_PER_STEP)

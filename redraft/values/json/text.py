@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, TypeAlias
 import msgspec
 
 from redraft.errors import CommandError
+from redraft.values.overlay import Overlay
 
 Json: TypeAlias = Any
 """None, a bool, int, float or str, or a list or dict of these."""
@@ -22,13 +23,15 @@ TOO_DEEP = f"ERR recursion limit exceeded: a JSON document may be nested {MAX_DE
 TOO_LARGE = f"ERR a JSON document may have at most {MAX_DOCUMENT_BYTES >> 20} MiB"
 TYPE_NAMES = {
     type(None): b"null", bool: b"boolean", int: b"integer", float: b"number", str: b"string", list: b"array",
-    dict: b"object",
+    dict: b"object", Overlay: b"object",
 }  # fmt: skip
-CONTAINERS = (list, dict)
+OBJECTS = (dict, Overlay)
+"""Speculation removes members from an overlay, since a dict could not put them back in their places."""
+CONTAINERS = (list, *OBJECTS)
 NUMBERS = (int, float)
 """Compare the exact type with these, since a bool is an int."""
 
-encode = msgspec.json.Encoder().encode
+encode = msgspec.json.Encoder(enc_hook=Overlay.copy).encode
 decode = msgspec.json.Decoder().decode
 """Only for text that `parse` has accepted."""
 _decode_raw = msgspec.json.Decoder(msgspec.Raw).decode
@@ -110,7 +113,7 @@ def fit_number(number: int | float) -> int | float:
 
 
 def _with_doubles(tree: Json) -> Json:
-    if type(tree) is dict:
+    if type(tree) in OBJECTS:
         return {name: _with_doubles(child) for name, child in tree.items()}
     if type(tree) is list:
         return list(map(_with_doubles, tree))
@@ -119,11 +122,11 @@ def _with_doubles(tree: Json) -> Json:
 
 def are_equal(one: Json, other: Json, *, mixes_numbers: bool) -> bool:
     """Compare two values. `true` never equals `1`, and `1.0` does only with `mixes_numbers`."""
-    if type(one) is not type(other):
+    if type(one) is not type(other) and not (type(one) in OBJECTS and type(other) in OBJECTS):
         return mixes_numbers and type(one) in NUMBERS and type(other) in NUMBERS and one == other
     if one != other or type(one) not in CONTAINERS:
         return bool(one == other)
-    keys = one if type(one) is dict else range(len(one))
+    keys = one if type(one) in OBJECTS else range(len(one))
     return all(are_equal(one[key], other[key], mixes_numbers=mixes_numbers) for key in keys)
 
 
@@ -140,7 +143,7 @@ def formatted(tree: Json, layout: Layout, level: int = 0) -> Iterator[bytes]:
     if type(tree) not in CONTAINERS or not tree or (level >= 2 and not any(layout)):
         yield encode(tree)
         return
-    is_object, before = type(tree) is dict, layout.newline + layout.indent * (level + 1)
+    is_object, before = type(tree) in OBJECTS, layout.newline + layout.indent * (level + 1)
     for position, child in enumerate(tree):
         yield (b"," if position else b"{" if is_object else b"[") + before
         if is_object:
