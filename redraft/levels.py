@@ -63,6 +63,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 32    | Slow nodes give up their leaderships                       | node.peers.slow_nodes              |
 | 32    | Cross-shard waiters share placeholders; entry format 7     | node.transactions.blocking         |
 | 32    | Mass expiry removes neighboring hash fields together       | commands.hash_access               |
+| 32    | The consumer groups of a stream may be stored in pages     | values.paged.groups                |
 """
 
 FIRST = 1
@@ -120,6 +121,7 @@ SHARED_REDIRECT_LEASES = 32
 SLOW_NODES = 32
 SHARED_WAITS = 32
 EXPIRY_BY_POSITION = 32
+PAGED_GROUPS = 32
 NEWEST = 32
 """The highest level this version supports."""
 

@@ -27,6 +27,7 @@ def mutable_stream(context: Context, key: bytes, *, notify: bool = False, wakes:
     state = waiters.touch_state((context.database, key)) if is_quiet else None
     stream = context.mutable(key, Stream, notify=notify)
     assert stream is not None
+    context.db.footprint.pages.stream_level = context.level
     if is_quiet:
         waiters.untouch((context.database, key), state)
     return stream

@@ -92,6 +92,7 @@ def xadd(context: Context, argv: list[bytes]) -> Any:
         raise CommandError(_NOT_ABOVE)
     is_new = stream is None
     stream = context.modify_or_create(argv[1], stream, Stream)
+    context.db.footprint.pages.stream_level = context.level
     if is_new:
         apply_defaults(context, stream)
     if stream.producers is not None:

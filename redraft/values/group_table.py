@@ -7,7 +7,7 @@ Invariant (`check`): `_totals` is the sum over the groups that are not in `_unco
 
 from __future__ import annotations
 
-from collections.abc import ItemsView, Iterator, Mapping, MutableMapping, ValuesView
+from collections.abc import ItemsView, Iterable, Iterator, Mapping, MutableMapping, ValuesView
 from itertools import chain, filterfalse, islice
 from operator import add, sub
 from typing import NamedTuple
@@ -141,18 +141,29 @@ class GroupTable(MutableMapping[bytes, Group]):
         index_bytes = 0 if self._index is None else INDEXED_GROUP_BYTES * len(self)
         return TABLE_BYTES + index_bytes + self._groups.__sizeof__() + self.totals().memory_bytes
 
+    def in_header(self) -> Mapping[bytes, Group]:
+        """The groups that belong to the header of a paged stream."""
+        return self._groups
+
+    def copy(self) -> GroupTable:
+        """Return an independent copy."""
+        return GroupTable({name: group.copy() for name, group in self.items()})
+
     def fork(self) -> GroupTable:
         """See `Group.fork`."""
         self._count_earlier()
-        clone = GroupTable()
+        clone = type(self)()
         clone._groups, clone._original, clone._own = overlay(self._groups), self, {}
         clone._totals, clone._uncounted = self._totals, self._uncounted.copy()
         return clone
 
     def check(self) -> None:
         """Assert the invariants, also of each group."""
-        counted = [self._measure(name) for name in self._groups if name not in self._uncounted]
-        assert self._totals == tuple(map(sum, zip(_NOTHING, *counted, strict=True)))
+        self._check_totals(self._groups)
         assert all(name in self._groups for name in (*self._uncounted, *self.unchecked))
         for group in self._groups.values():
             group.check()
+
+    def _check_totals(self, names: Iterable[bytes]) -> None:
+        counted = [self._measure(name) for name in names if name not in self._uncounted]
+        assert self._totals == tuple(map(sum, zip(_NOTHING, *counted, strict=True)))

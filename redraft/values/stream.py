@@ -340,16 +340,16 @@ class Stream:
 
     def copy(self) -> Self:
         """Return an independent copy. Nodes are shared copy-on-write."""
-        clone = self.without_nodes()
+        clone = self.without_nodes(self.groups.copy())
         self.epoch = object()
         clone.nodes, clone.size, clone._nodes_bytes = self.nodes.copy(), self.size, self._nodes_bytes
         return cast(Self, clone)
 
-    def without_nodes(self) -> Stream:
-        """A copy of all but the entries."""
+    def without_nodes(self, groups: GroupTable) -> Stream:
+        """A copy with the given groups and no entries."""
         clone = Stream()
         clone.last_id, clone.max_deleted_id, clone.entries_added = self.last_id, self.max_deleted_id, self.entries_added
-        clone.groups = GroupTable({name: group.copy() for name, group in self.groups.items()})
+        clone.groups = groups
         clone.producers = None if self.producers is None else self.producers.copy()
         return clone
 

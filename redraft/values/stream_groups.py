@@ -37,7 +37,7 @@ class Group:
     """A consumer group. Its length is the number of its pending entries."""
 
     __slots__ = (
-        "_names", "_names_bytes", "_unshared", "active_ms", "entries_read", "last_id", "last_order", "owned", "pending",
+        "_names", "_unshared", "active_ms", "entries_read", "last_id", "last_order", "names_bytes", "owned", "pending",
         "polled_ms", "seen_ms",
     )  # fmt: skip
 
@@ -51,7 +51,7 @@ class Group:
         """How many entries of the stream were read up to `last_id`; None when it is not known."""
         self.pending = PendingEntries()
         self._names: dict[bytes, bytes] = {}
-        self._names_bytes = 0
+        self.names_bytes = 0
         self.seen_ms: dict[bytes, int] = {}
         """The last-seen time of each consumer as Redis 7.0 defines it, which ignores attempts that found nothing."""
         self.polled_ms: dict[bytes, int] = {}
@@ -79,7 +79,7 @@ class Group:
         self, seen_ms: dict[bytes, int], polled_ms: dict[bytes, int], active_ms: dict[bytes, int]
     ) -> None:
         """Set the consumers of a new group. Takes ownership of `seen_ms`, which has all of them."""
-        self._names, self._names_bytes = {name: name for name in seen_ms}, strings_bytes(seen_ms)
+        self._names, self.names_bytes = {name: name for name in seen_ms}, strings_bytes(seen_ms)
         self.seen_ms = seen_ms
         self.polled_ms = {self._names[name]: polled_ms[name] for name in polled_ms}
         self.active_ms = {self._names[name]: active_ms[name] for name in active_ms}
@@ -123,7 +123,7 @@ class Group:
 
     def _add_name(self, consumer: bytes) -> None:
         self._names[consumer] = consumer
-        self._names_bytes += string_bytes(consumer)
+        self.names_bytes += string_bytes(consumer)
 
     def with_loaded_consumers(self) -> Group:
         """The group in a form that suits a pass over all its consumers. It shares the pending entries."""
@@ -152,7 +152,7 @@ class Group:
 
     def remove_consumer(self, consumer: bytes) -> int:
         """Delete a consumer and its pending entries. Returns the number of those entries."""
-        self._names_bytes -= string_bytes(self._names.pop(consumer, b""))
+        self.names_bytes -= string_bytes(self._names.pop(consumer, b""))
         for times in (self.seen_ms, self.polled_ms, self.active_ms):
             times.pop(consumer, None)
         return self._remove_owned(consumer)
@@ -234,7 +234,7 @@ class Group:
         clone = self.bare()
         clone.__class__, clone.pending = type(self), self.pending.copy()
         clone.seen_ms, clone.polled_ms, clone.active_ms = map(overlay, self.times())
-        clone._names, clone._names_bytes = overlay(self._names), self._names_bytes
+        clone._names, clone.names_bytes = overlay(self._names), self.names_bytes
         clone.owned, clone._unshared = overlay(self.owned), set()
         return clone
 
@@ -249,7 +249,7 @@ class Group:
         clone = self.bare()
         clone.seen_ms = self.seen_ms.copy()
         clone.polled_ms, clone.active_ms = self.polled_ms.copy(), self.active_ms.copy()
-        clone._names, clone._names_bytes = self._names.copy(), self._names_bytes
+        clone._names, clone.names_bytes = self._names.copy(), self.names_bytes
         return clone
 
     @property
@@ -291,7 +291,7 @@ class Group:
         return self._consumers_bytes() + OWNER_BYTES * len(self.owned) + self.pending.memory_bytes()
 
     def _consumers_bytes(self) -> int:
-        size = GROUP_BYTES + self._names_bytes + NUMBER_BYTES * (len(self.seen_ms) + len(self.polled_ms))
+        size = GROUP_BYTES + self.names_bytes + NUMBER_BYTES * (len(self.seen_ms) + len(self.polled_ms))
         for table in self._names, self.seen_ms, self.polled_ms, self.active_ms, self.owned:
             size += table.__sizeof__()  # several times as fast as `sys.getsizeof`
         return size
@@ -300,7 +300,7 @@ class Group:
         """Assert the invariants."""
         self.pending.check()
         assert self._names.keys() == self.seen_ms.keys()
-        assert self._names_bytes == strings_bytes(self._names)
+        assert self.names_bytes == strings_bytes(self._names)
         assert {*self.owned, *self.polled_ms, *self.active_ms} <= {*self.seen_ms, None}
         held = {number: consumer for consumer, ids in self.owned.items() for number in ids}
         assert held == {number: self.pending[number].consumer for number in self.pending}

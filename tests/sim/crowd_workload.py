@@ -1,4 +1,4 @@
-"""A stream with enough consumers and idempotent producers to have them paged.
+"""A stream with enough groups, consumers and idempotent producers to have them paged.
 
 It has no model: the replicas, whose page sizes differ, and their images must agree.
 """
@@ -31,4 +31,8 @@ class CrowdWorkload(ContinuousWorkload):
         for _ in range(3):
             commands.append(self._command(KEY, ("XADD", "IDMP", draw(NAMES), draw(4), "MAXLEN", 9, "*", "f", "v")))
             commands.append(("XREADGROUP", "GROUP", "g", draw(NAMES), "STREAMS", KEY, ">"))
+        for _ in range(3):
+            commands.append(("XGROUP", "CREATE", KEY, group := draw(NAMES), 0))
+            commands.append(("XREADGROUP", "GROUP", group, draw(2), "COUNT", 1 + draw(3), "STREAMS", KEY, ">"))
+        commands.append(("XGROUP", "DESTROY", KEY, draw(NAMES)))
         yield [*commands, ("XGROUP", "DELCONSUMER", KEY, "g", draw(NAMES))]

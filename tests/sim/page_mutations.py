@@ -32,4 +32,6 @@ PAGE_MUTATIONS = (
          (TREE, "items.copy(), self._epoch", "items, self._epoch")),
     _bug("changed-group-not-counted", "a stream's totals miss the changes to a consumer group",
          ("commands/stream_access.py", "stream.groups.changing(name)", "stream.groups[name]"), aim="stream-consumers"),
+    _bug("changed-group-not-flushed", "a flush misses the changes to a paged consumer group",
+         ("values/paged/groups.py", "group = self._groups[name] = super()", "group = super()"), aim="stream-consumers"),
 )  # fmt: skip

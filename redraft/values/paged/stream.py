@@ -1,7 +1,7 @@
 """A stream whose nodes are in pages.
 
-The header has all else, in the plain format (`values.stream`). A group's pending entries, its consumers and the
-producers move to pages of their own only once they are many, since a large stream usually has few.
+The header has all else, in the plain format (`values.stream`). The groups, a group's pending entries, its consumers and
+the producers move to pages of their own only once they are many, since a large stream usually has few.
 """
 
 from __future__ import annotations
@@ -10,11 +10,14 @@ from collections.abc import Iterable
 from itertools import chain, pairwise
 from typing import Any, Self, cast
 
-from redraft.values.group_table import GroupTable
+from redraft.levels import PAGED_GROUPS
+from redraft.values.group_table import GroupTable, Totals
 from redraft.values.paged.consumers import CrowdedGroup
+from redraft.values.paged.groups import PagedGroupTable
 from redraft.values.paged.pending import PagedGroup
 from redraft.values.paged.producers import PagedProducers
 from redraft.values.paged.stream_nodes import NODES, NodeTree
+from redraft.values.pages.kinds import SORTED_STRINGS
 from redraft.values.pages.paged import Paged, TreeOpener, trees_bytes
 from redraft.values.pages.sorted_tree import SortedTree
 from redraft.values.pages.store import PageStore
@@ -29,7 +32,9 @@ BYTES_PER_PENDING, BYTES_PER_CONSUMER, BYTES_PER_RECORD = 16, 32, 16
 """Pending entries, consumers and producers' records are paged above one for this many bytes of the page size, and plain
 below a quarter of that."""
 FULL_GROUPS, MIN_GROUP_BYTES = 4, 64
-"""More groups than this share that many page sizes, but each gets at least these bytes."""
+"""More groups than this are paged. Those in the header share that many page sizes, but each gets these bytes."""
+PAGED_GROUPS_MARK = b"\3"
+"""Precedes the payload of a header with paged groups. Older releases, which would miss them, reject it as a version."""
 PLAIN_CONSUMER_BYTES = 120
 """The memory that a consumer takes in the plain form, beyond what it takes in pages."""
 SKIPPED_ENTRIES = 256
@@ -179,19 +184,18 @@ class PagedStream(Paged, Stream):
     # The form.
 
     def copy(self) -> Self:
-        return self._of(
-            self.without_nodes(), self._tree.share(), self._top_id, self._widest, has_overlap=self.has_overlap
-        )
+        rest = self.without_nodes(self.groups.copy())
+        return self._of(rest, self._tree.share(), self._top_id, self._widest, has_overlap=self.has_overlap)
 
     @classmethod
     def of_plain(cls, value: Stream, store: PageStore) -> Self:
-        paged = cls._of(value.without_nodes(), NodeTree(store, NODES), 0, 0, has_overlap=False)
+        paged = cls._of(value.without_nodes(value.groups.copy()), NodeTree(store, NODES), 0, 0, has_overlap=False)
         paged.add_nodes(list(value._shared_nodes()))
         paged.repage()
         return paged
 
     def to_plain(self) -> Stream:
-        plain = self.without_nodes()
+        plain = self.without_nodes(GroupTable.copy(self.groups))
         plain.add_nodes([node.measured() for node in self.nodes])
         plain.groups.update({name: group.to_plain() for name, group in self._paged_groups().items()})
         if isinstance(self.producers, PagedProducers):
@@ -199,10 +203,14 @@ class PagedStream(Paged, Stream):
         return plain
 
     def _paged_groups(self) -> dict[bytes, PagedGroup]:
-        return {name: group for name, group in sorted(self.groups.items()) if isinstance(group, PagedGroup)}
+        return {name: group for name, group in sorted(self.groups.in_header().items()) if isinstance(group, PagedGroup)}
 
     def _form_for(self, group: Group) -> type[Group]:
         page_bytes = self._tree.store.cache.page_bytes
+        if isinstance(self.groups, PagedGroupTable):
+            size_bytes = max(BYTES_PER_CONSUMER * len(group.seen_ms), BYTES_PER_PENDING * len(group))
+            if not _needs_pages(size_bytes, page_bytes, is_paged=isinstance(group, PagedGroup)):
+                return Group
         max_bytes = min(page_bytes, max(MIN_GROUP_BYTES, FULL_GROUPS * page_bytes // len(self.groups)))
         if _needs_pages(BYTES_PER_CONSUMER * len(group.seen_ms), max_bytes, is_paged=type(group) is CrowdedGroup):
             return CrowdedGroup
@@ -220,14 +228,20 @@ class PagedStream(Paged, Stream):
         is_paged, size_bytes = type(self.producers) is PagedProducers, BYTES_PER_RECORD * len(self.producers or ())
         return is_paged != _needs_pages(size_bytes, self._tree.store.cache.page_bytes, is_paged=is_paged)
 
+    def _groups_need_pages(self) -> bool:
+        is_allowed = self._tree.store.cache.stream_level >= PAGED_GROUPS
+        return is_allowed and type(self.groups) is GroupTable and len(self.groups) > FULL_GROUPS
+
     def needs_repaging(self) -> bool:
         groups = self.groups
         groups.unchecked = {
             name: None for name in groups.unchecked if type(groups[name]) is not self._form_for(groups[name])
         }
-        return bool(groups.unchecked) or self._producers_need_repaging()
+        return bool(groups.unchecked) or self._groups_need_pages() or self._producers_need_repaging()
 
     def repage(self) -> None:
+        if self._groups_need_pages():
+            self.groups = PagedGroupTable.of_plain(self.groups, self._tree.store)
         for name in list(self.groups.unchecked):
             if type(group := self.groups[name]) is not (form := self._form_for(group)):
                 self.groups[name] = self._in_form(group, form)
@@ -237,6 +251,8 @@ class PagedStream(Paged, Stream):
 
     def trees(self) -> list[Tree[Any]]:
         trees = [self._tree, *chain.from_iterable(group.trees() for group in self._paged_groups().values())]
+        if isinstance(self.groups, PagedGroupTable):
+            trees.append(self.groups.rows)
         return trees + self.producers.trees() if isinstance(self.producers, PagedProducers) else trees
 
     def bare_payload(self) -> bytes:
@@ -261,26 +277,36 @@ class PagedStream(Paged, Stream):
         self.groups, self.producers = bare.groups, bare.producers
 
     def state(self) -> list[Any]:
-        rest, paged = self.without_nodes(), self._paged_groups()
+        rest, paged = self.without_nodes(GroupTable(self.groups.in_header())), self._paged_groups()
         rest.groups.update({name: group.unpaged_part() for name, group in paged.items()})
         consumers = {name: group.state() if isinstance(group, CrowdedGroup) else None for name, group in paged.items()}
         producers = None
         if isinstance(self.producers, PagedProducers):
             rest.producers, producers = None, self.producers.state()
         payload = b"".join(rest.freeze().pieces())
-        return [payload, consumers, self.has_overlap, self._top_id.to_bytes(ID_BYTES), self._widest, producers]
+        others = consumers, self.has_overlap, self._top_id.to_bytes(ID_BYTES), self._widest, producers
+        if isinstance(self.groups, PagedGroupTable):
+            return [PAGED_GROUPS_MARK + payload, *others, self.groups.totals()]
+        return [payload, *others]
 
     @classmethod
     def restore(cls, state: list[Any], open_tree: TreeOpener) -> Self:
         nodes, consumers, producers = open_tree(NodeTree, NODES), state[1], state[5]
-        value = cls._of(Stream.decode(state[0]), nodes, int.from_bytes(state[3]), state[4], has_overlap=state[2])
+        rest = Stream.decode(state[0].removeprefix(PAGED_GROUPS_MARK))
+        value = cls._of(rest, nodes, int.from_bytes(state[3]), state[4], has_overlap=state[2])
         for name in consumers:
             group = value.groups[name] = PagedGroup.restore(value.groups[name], open_tree)
             if consumers[name] is not None:
                 value.groups[name] = CrowdedGroup.restore_consumers(group, consumers[name], open_tree)
+        if state[0].startswith(PAGED_GROUPS_MARK):
+            rows = open_tree(SortedTree, SORTED_STRINGS)
+            value.groups = PagedGroupTable.restore(rows, dict(value.groups), Totals(*state[6]))
         if producers is not None:
             value.producers = PagedProducers.restore(producers, open_tree)
         return value
+
+    def allocations(self) -> int:
+        return len(self.nodes) + len(self.groups) + self.groups.totals().pending
 
     def memory_bytes(self) -> int:
         return trees_bytes([self._tree]) + Stream.memory_bytes(self)

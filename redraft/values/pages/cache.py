@@ -38,6 +38,8 @@ class PageCache:
         """The size at which a leaf is split."""
         self.paged_value_bytes = NO_LIMIT
         """The memory above which a value is converted to pages."""
+        self.stream_level = 0
+        """The feature level of the latest write to a stream. All nodes can read the formats of that level."""
         self.size_bytes = self.live_bytes = 0
         self.max_live_bytes = MAX_LIVE_BYTES
         self.ceiling_bytes = NO_LIMIT

@@ -1,34 +1,44 @@
-"""A small change to a stream costs a few pages, however many consumers and producers it has."""
+"""A small change to a stream costs a few pages, however many groups, consumers and producers it has."""
 
 from __future__ import annotations
 
 import tracemalloc
 from functools import cache
+from random import Random
 
 import pytest
 
 from redraft.commands.dump_contents import content_of
 from redraft.commands.dump_pieces import pieces_of
 from redraft.commands.slot_patches import patches_of
+from redraft.errors import CorruptDataError
 from redraft.keyspace import bulk
 from redraft.keyspace.undo_log import KeyspaceUndoLog
+from redraft.levels import PAGED_GROUPS
 from redraft.rdb import encode
 from redraft.rdb.formats import FORMATS, REDIS_8_8
 from redraft.resp.budget import TOO_LARGE
 from redraft.values.paged import header
 from redraft.values.paged.comparison import edits_between
+from redraft.values.paged.groups import PagedGroupTable
+from redraft.values.pages.cache import NO_LIMIT
 from redraft.values.pages.store import PAGE_PREFIX, scanning_store
 from redraft.values.parts import part, part_pieces
-from support.pages import PagedShell
+from redraft.values.stream import Stream
+from support.pages import BareShell, PagedShell
+from support.tries import tries
 
 PAGE_BYTES = 2048
 SIZES = (1000, 10_000)
 FILLS = {
+    "groups": "XGROUP CREATE k g{} 0",
     "consumers": "XGROUP CREATECONSUMER k g c{}",
     "producers": "XADD k IDMP p{} i * f v",
     "ids": "XADD k IDMP p7 i{} * f v",
 }
 OPERATIONS = {
+    "groups": "XADD k * f v | XACK k g 1 | XREADGROUP GROUP g7 c STREAMS k > | XGROUP CREATE k new 0"
+    " | XGROUP DESTROY k g7 | XINFO STREAM k | EXPIRE k 900",
     "consumers": "XADD k * f v | XACK k g 1 | XREADGROUP GROUP g c7 STREAMS k > | XCLAIM k g new 0 1"
     " | XGROUP DELCONSUMER k g c7 | XPENDING k g | XINFO GROUPS k | EXPIRE k 900",
     "producers": "XADD k * f v | XADD k IDMP p7 i * f v | XADD k IDMP p7 new * f v | XADD k IDMPAUTO new * f v",
@@ -72,7 +82,7 @@ def test_a_small_operation_touches_a_few_pages(kind: str, line: str) -> None:
         assert large <= min(2 * small + 2 * PAGE_BYTES, 30 * PAGE_BYTES), costs
 
 
-@pytest.mark.parametrize("kind", FILLS)
+@pytest.mark.parametrize("kind", ["consumers", "producers", "ids"])
 def test_a_snapshot_shares_them(kind: str) -> None:
     stream = filled(kind, SIZES[1]).stored(b"k")
     tracemalloc.start()
@@ -83,8 +93,63 @@ def test_a_snapshot_shares_them(kind: str) -> None:
         tracemalloc.stop()
 
 
-def test_the_short_pending_lists_of_many_groups_leave_the_header() -> None:
+def test_groups_are_paged_only_from_their_feature_level() -> None:
     shell = new_shell()
+    shell.level = PAGED_GROUPS - 1
+    for group in range(200):
+        shell.run(f"XGROUP CREATE k {group} 0 MKSTREAM")
+    shell.restart()
+    assert len(Stream.decode(shell.stored(b"k").state()[0]).groups) == 200
+    shell.level = PAGED_GROUPS
+    shell.run("XADD k * f v")
+    groups = shell.run("XINFO GROUPS k")
+    shell.restart()
+    assert not shell.stored(b"k").groups.in_header()
+    assert shell.run("XINFO GROUPS k") == groups
+    with pytest.raises(CorruptDataError, match="unknown format"):  # as in an older release
+        Stream.decode(shell.stored(b"k").state()[0])
+
+
+@pytest.mark.parametrize("seed", range(tries(3)))
+def test_paged_groups_survive_flushes_rollbacks_and_restarts(seed: int) -> None:
+    random, plain, shell = Random(seed), BareShell(), PagedShell(page_bytes=128 << seed % 3)
+    templates = (
+        "XADD k {step} f v | XGROUP CREATE k {0} 0 | XGROUP CREATE k {0} 0 | XGROUP DESTROY k {0} | XACK k {0} {old}"
+        " | XREADGROUP GROUP {0} {1} COUNT {1} STREAMS k > | XREADGROUP GROUP {0} {1} COUNT 1 STREAMS k >"
+        " | XGROUP DELCONSUMER k {0} {1} | XTRIM k MAXLEN 30 DELREF | COPY k other REPLACE"
+    )
+
+    def draw(step: int) -> str:
+        numbers = random.randrange(14), random.randrange(6)
+        return random.choice(templates.split(" | ")).format(*numbers, step=step, old=random.randint(1, step))
+
+    flush = None
+    for step in range(1, 600):
+        undo_log = KeyspaceUndoLog(shell.keyspace)
+        for _ in range(2):
+            shell.run(draw(step))
+        undo_log.undo()
+        assert shell.run(line := draw(step)) == plain.run(line)
+        shell.image.settle()
+        shell.keyspace.check()
+        shell.image.cache.pages.unload(NO_LIMIT)
+        if step % 10 == 5:
+            flush = shell.image.begin_flush()
+        elif step % 10 == 8:
+            shell.image.flush(flush)
+        elif step % 50 == 0:
+            read_bytes = shell.image.read_bytes
+            shell.stored(b"k").copy()
+            assert shell.image.read_bytes == read_bytes
+            shell.restart()
+    assert type(shell.stored(b"k").groups) is PagedGroupTable
+    assert shell.maybe_contents() == plain.maybe_contents()
+
+
+@pytest.mark.parametrize("level", [PAGED_GROUPS - 1, PAGED_GROUPS])
+def test_the_short_pending_lists_of_many_groups_leave_the_header(level: int) -> None:
+    shell = new_shell()
+    shell.level = level
     for _ in range(100):
         shell.run("XADD k * f v")
     for group in range(40):
