@@ -22,7 +22,8 @@ from redraft.levels import REDIS_8
 from redraft.values.paged.string import AnyString, PagedString, is_raw
 from redraft.values.value import StringValue
 
-FIRST_SLICE_BYTES, SLICE_BYTES = 512, 16 * 1024
+FIRST_SLICE_BYTES, SLICE_BYTES = 512, 32 * 1024
+"""A slice is as long as a chunk of a paged string is by default."""
 
 BIT_OFFSET = "ERR bit offset is not an integer or out of range"
 _BIT_VALUE = "ERR bit is not an integer or out of range"
@@ -116,7 +117,7 @@ def _pieces(value: AnyString, bits: range) -> Iterator[tuple[int, bytes]]:
     start, stop, length = bits.start >> 3, (bits.stop + 7) >> 3, FIRST_SLICE_BYTES
     while start < stop:
         yield start, bytes(value[start : min(start + length, stop)])
-        start, length = start + length, SLICE_BYTES
+        start, length = start + length, SLICE_BYTES - (start + length) % SLICE_BYTES
 
 
 def _edges(value: AnyString, bits: range) -> tuple[int, int]:

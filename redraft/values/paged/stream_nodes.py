@@ -86,7 +86,8 @@ class _PackedNodes(Sequence[Node]):
 
 
 _recent: list[tuple[bytes, Node]] = []
-RECENT_NODES, MAX_RECENT_BYTES = 8, 64 << 10
+RECENT_NODES, MAX_RECENT_BYTES = 12, 64 << 10
+"""Enough for XINFO STREAM, which reads the last node and the sample of `stream_radix`."""
 
 
 def _recently_decoded(data: bytes) -> Node:

@@ -44,6 +44,8 @@ class PagedString(Paged):
         start, stop, _ = at.indices(self._length)
         if start >= stop:
             return b""
+        if stop - start <= size - start % size:
+            return self._chunks[start // size][start % size : start % size + stop - start]
         return b"".join(self._chunks[start // size : (stop - 1) // size + 1])[start % size :][: stop - start]
 
     def __setitem__(self, at: Any, data: Any) -> None:

@@ -24,6 +24,8 @@ from redraft.values.pages.store import PageStore
 
 MIN_CHILDREN, BYTES_PER_CHILD = 4, 64
 """A branch has at most one child for this many bytes of the page size."""
+OVERFILL_DIVISOR = 8
+"""Replaced items may overfill a leaf by this fraction. Most leaves are full, and would otherwise split for one byte."""
 EXTENDED_ITEMS = 1 << 14
 ITEMS_PER_READ = 4
 """Reading one item of a packed leaf takes about as long as unpacking this many."""
@@ -354,7 +356,7 @@ class Tree(Generic[Item]):
         else:
             cache.charge(leaf, size_bytes)
         max_bytes = cache.page_bytes * kind.page_factor
-        if leaf.size_bytes > max_bytes:
+        if leaf.size_bytes > max_bytes + (0 if count > 0 else max_bytes // OVERFILL_DIVISOR):
             if leaf.count > 1:
                 self._split(path, leaf, max_bytes)
         elif not (leaf.count or path):
