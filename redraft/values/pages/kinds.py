@@ -13,8 +13,8 @@ import sys
 from array import array
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, MutableSequence, Sequence
-from functools import cache
-from itertools import accumulate, pairwise
+from functools import cache, lru_cache
+from itertools import accumulate, pairwise, repeat
 from os.path import commonprefix
 from typing import Any, Generic, TypeVar
 
@@ -22,6 +22,8 @@ from redraft.errors import CorruptDataError
 from redraft.values.pages.page import Page
 
 Item = TypeVar("Item")
+Splice = tuple[int, int, bytes | None]
+"""The first and the end position of some strings, and the one that replaces them, if any."""
 
 LEAF_MARK = b"\1"
 OFFSET_BYTES = 4
@@ -130,26 +132,55 @@ class PackedStrings(Sequence[bytes]):
         if len(string) == end - start:
             self.record, self.edits = b"".join([record[:start], string, record[end:]]), self.edits + 1
         else:
-            self._splice(at, at + 1, string)
+            self.splice([(at, at + 1, string)])
 
     def insert(self, at: int, string: bytes) -> None:
-        self._splice(at, at, string)
+        self.splice([(at, at, string)])
 
     def pop(self, at: int) -> bytes:
         string: bytes = self[at]
-        self._splice(at, at + 1, None)
+        self.splice([(at, at + 1, None)])
         return string
 
-    def _splice(self, first: int, stop: int, string: bytes | None) -> None:
-        """Replace the strings at [`first`, `stop`) with at most one."""
-        record, data = self.record, string or b""
-        (start,), (end,) = _offset_at(record, OFFSET_BYTES * first), _offset_at(record, OFFSET_BYTES * stop)
-        added, table_end = (string is not None) - (stop - first), 1 + OFFSET_BYTES * (self._count + 1)
-        before = _shifted(record[1 : 1 + OFFSET_BYTES * (stop + added)], OFFSET_BYTES * added)
-        after = _shifted(record[1 + OFFSET_BYTES * stop : table_end], OFFSET_BYTES * added + len(data) - (end - start))
-        self.record = b"".join([LEAF_MARK, before, after, record[table_end:start], data, record[end:]])
-        self._count += added
+    def rank(self, key: bytes) -> int:
+        """`bisect_left`, without a call for each comparison."""
+        record, low, high = self.record, 0, self._count
+        while low < high:
+            start, end = _span_at(record, OFFSET_BYTES * (middle := (low + high) >> 1))
+            if record[start:end] < key:
+                low = middle + 1
+            else:
+                high = middle
+        return low
+
+    def splice(self, splices: list[Splice]) -> None:
+        """Make ascending changes in one pass over the record."""
+        record, count = self.record, self._count
+        self._count += sum([(string is not None) - (stop - first) for first, stop, string in splices])
         self.edits += 1
+        distance, done, copied = OFFSET_BYTES * (self._count - count), 0, 1 + OFFSET_BYTES * (count + 1)
+        width, remainder = divmod(len(record) - copied, count or 1)
+        is_uniform = not remainder and record.startswith(_uniform_offsets(count, width), 1)
+        runs, strings = [], []
+        for first, stop, string in splices:
+            start, end = _offset_at(record, OFFSET_BYTES * first)[0], _offset_at(record, OFFSET_BYTES * stop)[0]
+            runs.append((done, first + (string is not None), distance))
+            strings += record[copied:start], string or b""
+            distance, done, copied = distance + len(strings[-1]) - (end - start), stop, end
+            is_uniform = is_uniform and (string is None or len(string) == width)
+        if is_uniform:
+            offsets = [_uniform_offsets(self._count, width)]
+        else:
+            runs.append((done, count + 1, distance))
+            offsets = [_shifted(record[1 + OFFSET_BYTES * at : 1 + OFFSET_BYTES * to], by) for at, to, by in runs]
+        self.record = b"".join([LEAF_MARK, *offsets, *strings, record[copied:]])
+
+
+@lru_cache(maxsize=128)
+def _uniform_offsets(count: int, width: int) -> bytes:
+    """The offsets of strings of one length."""
+    start = len(LEAF_MARK) + OFFSET_BYTES * (count + 1)
+    return struct.pack(f"<{count + 1}I", *accumulate(repeat(width, count), initial=start))
 
 
 @cache
@@ -194,6 +225,9 @@ class Strings(Kind[bytes]):
 
     def view(self, record: bytes, count: int) -> Sequence[bytes]:
         return PackedStrings(record, count)
+
+    def offset_of(self, items: Sequence[bytes], key: bytes) -> int:
+        return items.rank(key) if type(items) is PackedStrings else bisect_left(items, key)
 
     def separator(self, before: bytes, after: bytes) -> bytes:
         """The shortest separator, since a member of a sorted set can be very long."""

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from itertools import filterfalse, pairwise
 from typing import Any
 
-from redraft.values.pages.kinds import ITEMS_PER_EDIT, Item
+from redraft.values.pages.kinds import ITEMS_PER_EDIT, Item, PackedStrings, Splice
 from redraft.values.pages.page import Page
 from redraft.values.pages.tree import ITEMS_PER_READ, Path, Tree
 
@@ -56,7 +56,7 @@ class SortedTree(Tree[Item]):
                 later = len(found) + (count := len(items)) // (ITEMS_PER_READ * ITEMS_PER_READ)
                 if later < len(keys) and (following is None or keys[later] < following):
                     items = list(items)
-            offset = bisect_left(items, key)
+            offset = items.rank(key) if type(items) is PackedStrings else bisect_left(items, key)
             found.append(items[offset] if offset < count else self.maybe_first_from(following))
         return found
 
@@ -95,7 +95,7 @@ class SortedTree(Tree[Item]):
     def add(self, item: Item) -> None:
         """Insert a new item that is its own key."""
         path, leaf = self._own_path_to(item)
-        leaf.content.insert(bisect_left(leaf.content, item), item)
+        leaf.content.insert(self.kind.offset_of(leaf.content, item), item)
         self._on_changed(path, leaf, 1, self.kind.size(item), 1)
 
     def add_by_key(self, item: Item) -> None:
@@ -108,28 +108,34 @@ class SortedTree(Tree[Item]):
     def remove(self, item: Item) -> None:
         """Remove an existing item that is its own key."""
         path, leaf = self._own_path_to(item)
-        removed = leaf.content.pop(bisect_left(leaf.content, item))
+        removed = leaf.content.pop(self.kind.offset_of(leaf.content, item))
         assert removed == item
         self._on_changed(path, leaf, -1, -self.kind.size(item), -1)
 
     def change(self, removed: list[Any], added: list[Any]) -> None:
         """Remove existing items and add new ones, changing each leaf once. They must be their own keys. Takes ownership
         of both lists."""
-        removed.sort(reverse=True)
-        added.sort(reverse=True)
-        while removed or added:
-            path, leaf = self._own_path_to(min(removed[-1:] + added[-1:]))
+        removed.sort()
+        added.sort()
+        next_removed = next_added = 0
+        while firsts := removed[next_removed : next_removed + 1] + added[next_added : next_added + 1]:
+            path, leaf = self._own_path_to(min(firsts))
             following = None
             for page, index in path:
                 if index < len(page.content.bounds):
                     following = page.content.bounds[index]
-            gone, new = _take_below(removed, following), _take_below(added, following)
+            gone = removed[next_removed : None if following is None else bisect_left(removed, following, next_removed)]
+            new = added[next_added : None if following is None else bisect_left(added, following, next_added)]
+            next_removed, next_added, items = next_removed + len(gone), next_added + len(new), leaf.content
             if (len(gone) + len(new)) * ITEMS_PER_EDIT > leaf.count:
                 kept = filterfalse(set(gone).__contains__, self._unpack(leaf)) if gone else self._unpack(leaf)
                 leaf.content = self.kind.live(sorted([*kept, *new]))
                 assert len(leaf.content) == leaf.count + len(new) - len(gone)
+            elif type(items) is PackedStrings:
+                splices: list[Splice] = [(at, at + 1, None) for at in map(items.rank, gone)]
+                assert [items[at] for at, _, _ in splices] == gone
+                items.splice(sorted(splices + [(at := items.rank(item), at, item) for item in new]))
             else:
-                items = leaf.content
                 for item in gone:
                     found = items.pop(bisect_left(items, item))
                     assert found == item
@@ -166,11 +172,3 @@ class SortedTree(Tree[Item]):
         assert all(before < after for before, after in pairwise(keys))
         assert low is None or low <= keys[0]
         assert high is None or keys[-1] < high
-
-
-def _take_below(descending: list[Any], bound: Any) -> list[Any]:
-    """Remove the last items that are below a bound, or all without one, and return them in ascending order."""
-    start = 0 if bound is None else bisect_left(descending, True, key=bound.__gt__)
-    taken = descending[start:]
-    del descending[start:]
-    return taken[::-1]

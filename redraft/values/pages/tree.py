@@ -15,7 +15,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, MutableSequence, Sequence
 from itertools import accumulate, chain, islice, pairwise
-from typing import Any, Generic, NamedTuple, Self, overload
+from typing import Any, Generic, NamedTuple, Self, cast, overload
 
 from redraft.values.pages.cache import CHILD_BYTES, PAGE_OVERHEAD_BYTES
 from redraft.values.pages.kinds import ITEMS_PER_EDIT, Item, Kind, PackedStrings
@@ -226,8 +226,11 @@ class Tree(Generic[Item]):
             first = ascending[done] - offset
             wanted = ascending[done : (done := bisect_left(ascending, first + leaf.count, done))]
             content = self._unpack(leaf) if len(wanted) * ITEMS_PER_EDIT > leaf.count else leaf.content
-            for position in wanted:
-                content[position - first] = items[position]
+            if type(content) is PackedStrings and len(wanted) > 1:
+                content.splice([(at - first, at - first + 1, cast(bytes, items[at])) for at in wanted])
+            else:
+                for position in wanted:
+                    content[position - first] = items[position]
             size_bytes = content.size_bytes if type(content) is PackedStrings else total_size(content)
             self._on_changed(path, leaf, 0, size_bytes - leaf.size_bytes, 0)
 
