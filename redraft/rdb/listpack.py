@@ -40,6 +40,11 @@ _SHORT = [(bytes((0x80 | size,)), bytes((size + 1,))) for size in range(64)]
 _NARROW = [bytes((number, 1)) for number in range(128)]
 _NARROW += [bytes((0xC0 | number >> 8 & 0x1F, number & 0xFF, 2)) for number in (*range(128, 4096), *range(-4096, 0))]
 """Encoded 7-bit and 13-bit integers, indexed by value. Negative values index from the end."""
+_WIDE = [
+    (1 << 8 * width - 1, (1 << 8 * width) - 1, head | width + 1 << 8 * (width + 1), width + 2)
+    for head, width in _INTEGER_BYTES.items()
+]
+"""For each wider integer: its limit, its mask, the element without its data as a number, and the element's size."""
 
 
 def read(data: bytes) -> list[bytes]:
@@ -113,10 +118,9 @@ def integer(number: int) -> bytes:
     """Encode a 64-bit integer as a listpack element."""
     if -4096 <= number < 4096:
         return _NARROW[number]
-    bits = (number if number >= 0 else ~number).bit_length() + 1
-    for head, width in _INTEGER_BYTES.items():
-        if bits <= 8 * width:
-            return bytes((head,)) + number.to_bytes(width, "little", signed=True) + bytes((width + 1,))
+    for limit, mask, frame, size in _WIDE:
+        if -limit <= number < limit:
+            return ((number & mask) << 8 | frame).to_bytes(size, "little")
     raise OverflowError(f"{number} does not fit in 64 bits")
 
 

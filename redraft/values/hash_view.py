@@ -64,6 +64,8 @@ class HashView:
 
     def common(self, fields: list[bytes]) -> list[bytes]:
         """Those of `fields` that exist, in their original order."""
+        if not self.value.ttls.count_due(self.now_ms):
+            return self.value.common(fields)
         return list(filter(self.deadlines(fields).__contains__, fields))
 
     @property

@@ -135,6 +135,8 @@ class PagedFieldTimes(FieldOrder):
             self._find_ends()
 
     def times_at(self, positions: list[int]) -> list[int]:
+        if len(self.times.entries) == self.times.count:  # each entry is then at its own position
+            return [time_ms for _, time_ms in map(_ENTRY.unpack, self.times.entries.at(positions))]
         entries = self.times.entries.first_from_each([_ENTRY.pack(position, 0) for position in sorted(positions)])
         found = dict(map(_ENTRY.unpack, filter(None, entries)))
         return [found.get(position, NO_DEADLINE) for position in positions]
@@ -150,12 +152,14 @@ class PagedFieldTimes(FieldOrder):
 
     def remove_all(self, fields: dict[int, bytes], moves: dict[int, int]) -> None:
         """Batch version of `remove`, for fields by position. `moves` has the position that fills each gap."""
-        self.set_all(fields, NO_DEADLINE)
+        old = [each for each in zip(fields, self.times_at(list(fields)), strict=True) if each[1]]
         moved = [each for each in zip(moves, self.times_at(list(moves.values())), strict=True) if each[1]]
-        self.times.entries.change(
-            [_ENTRY.pack(moves[gap], time_ms) for gap, time_ms in moved], list(starmap(_ENTRY.pack, moved))
-        )
+        vacated = [(moves[gap], time_ms) for gap, time_ms in moved]
+        self.times.entries.change(*[list(starmap(_ENTRY.pack, side)) for side in (old + vacated, moved)])
+        self._order.change([sort_key(time_ms, fields[at]) for at, time_ms in old], [])
         self.times.count -= len(fields)
+        if old:
+            self._find_ends()
 
     def _find_ends(self) -> None:
         order = self._order
