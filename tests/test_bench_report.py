@@ -127,3 +127,10 @@ def test_a_failing_section_keeps_its_block_and_the_others_are_written(
 def test_a_command_that_fails_or_hangs_is_reported(tmp_path: Path, program: str, seconds: int, error: str) -> None:
     with (tmp_path / "log").open("w") as log, pytest.raises(runner.SectionError, match=error):
         runner.run([sys.executable, "-c", program], log, seconds)
+
+
+def test_the_heavy_table_has_the_ten_highest_ratios() -> None:
+    found = {f"c{n}": {"ratio": n, "redis": {"cpu_us": 1000}, "redraft": {"cpu_us": 1000 * n}} for n in range(1, 14)}
+    text = tables.heavy(found)
+    assert re.findall(r"`c(\d+)`", text) == [str(n) for n in range(13, 3, -1)]
+    assert text.endswith("all 13 cases is 7.00.")

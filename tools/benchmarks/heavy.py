@@ -93,6 +93,11 @@ def data(members: int) -> list[list[bytes]]:
     return commands
 
 
+def key_of(words: list[bytes]) -> bytes:
+    """The key that a command of `data` writes."""
+    return words[{b"XGROUP": 2, b"XREADGROUP": -2}.get(words[0], 1)]
+
+
 def cases(members: int) -> list[Case]:
     """Return the commands to benchmark."""
     half = b"%d" % (members // 2)
@@ -268,11 +273,11 @@ def measure(case: Case, port: int, pid: int, seconds: float, *, flushes: bool) -
     return Result(used / runs * 1e6, longest_ns / 1e6)
 
 
-def load(port: int, members: int) -> None:
-    """Load the data set into a server."""
+def load(port: int, commands: list[list[bytes]]) -> None:
+    """Load a data set into a server."""
     client = Connection(port, timeout=TIMEOUT_SECONDS)
     waiting = 0
-    for words in data(members):
+    for words in commands:
         client.send(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words))
         waiting += 1
         if waiting == 100:
@@ -282,6 +287,11 @@ def load(port: int, members: int) -> None:
     for _ in range(waiting):
         client.read()
     client.close()
+
+
+def worst_cases(found: dict[str, dict[str, Any]]) -> list[str]:
+    """The names of the results with the highest ratios, in descending order."""
+    return sorted(found, key=lambda name: -found[name]["ratio"])[:WORST_CASES]
 
 
 def main(argv: list[str]) -> None:
@@ -297,7 +307,8 @@ def main(argv: list[str]) -> None:
     if (program := find_server("redis8") or find_server("redis7")) is None:
         sys.exit("redis-server is required for the comparison; install it (Debian: redis-server)")
     exit_on_signals()
-    wanted = tuple(options.only.split(","))
+    wanted = [case for case in cases(options.members) if case.name.startswith(tuple(options.only.split(",")))]
+    named = {word for case in wanted for word in (case.copied, *case.words)}
     found: dict[str, dict[str, Any]] = {}
     above = []
     with temporary_directory() as directory:
@@ -307,12 +318,12 @@ def main(argv: list[str]) -> None:
             REDIS: RedisServer(base / REDIS, program=program),
         }
         try:
+            commands = [each for each in data(options.members) if each[0] == b"MSET" or key_of(each) in named]
             for server in servers.values():
-                load(server.port, options.members)
+                load(server.port, commands)
+            del commands, named
             print(f"{'':20}{'Redis':>12}{'redraft':>12}{'':>9}   max PING ms (Redis, redraft)")
-            for case in cases(options.members):
-                if not case.name.startswith(wanted):
-                    continue
+            for case in wanted:
                 results = {
                     name: measure(case, server.port, server.process.pid, options.seconds, flushes=name == REDRAFT)
                     for name, server in servers.items()
@@ -332,8 +343,7 @@ def main(argv: list[str]) -> None:
         finally:
             for server in servers.values():
                 server.stop()
-    worst = sorted(found, key=lambda name: -found[name]["ratio"])[:WORST_CASES]
-    print("\nHighest ratios:", ", ".join(f"{name} {found[name]['ratio']:.1f}" for name in worst))
+    print("\nHighest ratios:", ", ".join(f"{name} {found[name]['ratio']:.1f}" for name in worst_cases(found)))
     write_json(options.json, found)
     if above:
         sys.exit(f"above {options.most:g} ×: {', '.join(above)}")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from statistics import fmean
+from statistics import fmean, median
 from typing import Any
 
 from sim import scale_out, scale_report
@@ -12,6 +12,7 @@ from sim.scale_workloads import SET
 
 from benchmarks.clients import plot as plot_against_clients
 from benchmarks.common import UNSUPPORTED, markdown_table
+from benchmarks.heavy import REDIS, REDRAFT, worst_cases
 from benchmarks.load import CONNECTIONS
 from benchmarks.mixes_report import Report
 from benchmarks.systems import BASELINE, RELEASES, TOPOLOGIES
@@ -232,6 +233,16 @@ def large_values(found: Json) -> str:
         sizes = ours["memory"], redis["memory"], ours["change"], kvrocks["change"]
         rows.append([kind, *sizes, ours["read"], ours["cold read"]])
     return _table(["Type", "Bytes/element", "Redis", "kB/change", "Kvrocks", "Read, µs", "Cold, µs"], rows)
+
+
+def heavy(found: Json) -> str:
+    rows = [
+        [f"`{name}`", *(found[name][system]["cpu_us"] / 1000 for system in (REDIS, REDRAFT)), found[name]["ratio"]]
+        for name in worst_cases(found)
+    ]
+    table = _table(["Case", "Redis, CPU ms", "redraft", "Ratio"], rows)
+    typical = median(each["ratio"] for each in found.values())
+    return f"{table}\n\nThe median ratio of all {len(found)} cases is {number(typical)}."
 
 
 def search(documents: Json, vectors: Json) -> str:
