@@ -2,8 +2,9 @@
 
 N is the size of the keyspace and of each value in `data`, so a call whose own arguments and reply are small is
 `LOGARITHMIC` unless Redis visits the value or the keyspace. A row has calls separated by `;`. The one in brackets is
-measured, or else the last. `!` marks a call that a single node without a network refuses. `{i}`, `{j}` and `{k}` are
-numbers that are new in each run of the row, and `{members}`, `{pairs}` and `{scored}` have `{n}`, a tenth of N, items.
+measured, or else the last. `{i}`, `{j}` and `{k}` are numbers that are new in each run of the row, and `{run}` rises
+with each run of any row. `{members}`, `{pairs}` and `{scored}` have `{n}`, a tenth of N, items.
+`support.complexity_subjects` defines the other words in braces.
 """
 
 from __future__ import annotations
@@ -71,10 +72,11 @@ _KEYS = (
     )
     + """ | PEXPIRE hash 900000{i} GT | EXPIREAT hash 400000000{i} | PEXPIREAT hash 400000000000{i} | TTL hash
         | PTTL hash | EXPIRETIME hash | PEXPIRETIME hash | PERSIST hash | [RENAMENX set moved] ; RENAME moved set
-        | [MOVE zset 1] ; SELECT 1 ; MOVE zset 0 | OBJECT REFCOUNT hash | OBJECT IDLETIME hash | !OBJECT FREQ hash
+        | [MOVE zset 1] ; SELECT 1 ; MOVE zset 0 | OBJECT REFCOUNT hash | OBJECT IDLETIME hash
+        | CONFIG SET maxmemory-policy allkeys-lfu ; [OBJECT FREQ hash] ; CONFIG SET maxmemory-policy noeviction
         | DEL key:{i} | UNLINK key:1{i} | RANDOMKEY | SCAN 0 | SCAN 0 MATCH *7* COUNT 5 | SCAN 0 TYPE hash | DBSIZE
         | [SWAPDB 0 1] ; SWAPDB 0 1 | DUMP few | RESTORE made 0 {dump} REPLACE
-        | RESTORE-ASKING made 0 {dump} REPLACE | !MIGRATE nowhere 1 hash 0 1 | WAIT 0 0 | WAITAOF 0 0 0
+        | RESTORE-ASKING made 0 {dump} REPLACE | WAIT 0 0 | WAITAOF 0 0 0
         | SORT list BY nosort LIMIT 5 2"""
 )
 _STRINGS = """GET key:200 | SET made v | SET made v EX 900 GET | SET made w IFEQ v | SETNX new{i} v
@@ -140,7 +142,8 @@ _STREAMS = (
     )
     + """ | XPENDING stream g | XINFO GROUPS consumers | XINFO CONSUMERS groups g | XINFO STREAM stream FULL COUNT 2
         | XADD producers IDMP p{i} i{i} * f v | XADD producers IDMPAUTO p1 * f {i}
-        | XCFGSET stream IDMP-DURATION 9{i}
+        | SAVE ; XADD groups * f v ; XREADGROUP GROUP g{i} c COUNT 1 STREAMS groups > ; SAVE
+        | SAVE ; XREADGROUP GROUP g c{i} COUNT 1 STREAMS consumers > ; SAVE | XCFGSET stream IDMP-DURATION 9{i}
         | XADD producers 190000000000{i} f v ; XIDMPRECORD producers p2 i{i} 190000000000{i}"""
 )
 _JSON = """JSON.SET array $.n {i} | JSON.SET object $.new{i} 1 | JSON.MSET array $.n 1 object $.m5 {i}
@@ -152,14 +155,15 @@ _JSON = """JSON.SET array $.n {i} | JSON.SET object $.new{i} 1 | JSON.MSET array
     | JSON.ARRAPPEND array $.all 1 | JSON.ARRPOP array $.all"""
 _SEARCH = """FT.SEARCH index w7 | FT.SEARCH index @tag:{{t7}} | FT.SEARCH index '@number:[7 9]' SORTBY number
     | FT.SEARCH index 'all w7' | FT.AGGREGATE index w7 LOAD 1 @number | HSET doc:7 number 7.{i} ; FT.SEARCH index w7
-    | FT._LIST | FT.INFO index | !FT.CURSOR READ index 1 | !FT.CURSOR DEL index 1"""
+    | FT._LIST | FT.INFO index | FT.AGGREGATE index * LOAD 1 @tag WITHCURSOR COUNT 2 ; FT.CURSOR READ index {cursor}
+    | FT.AGGREGATE index * LOAD 1 @tag WITHCURSOR COUNT 2 ; FT.CURSOR DEL index {cursor}"""
 _SCRIPTS = """EVAL {script} 1 hash | EVAL_RO {script} 1 hash | EVALSHA {sha} 1 hash | EVALSHA_RO {sha} 1 hash
     | FCALL size 1 hash | FCALL_RO size 1 hash | SCRIPT EXISTS {sha} | SCRIPT SHOW {sha} | SCRIPT DEBUG NO
-    | !SCRIPT KILL | SCRIPT FLUSH | SCRIPT LOAD {script} | FUNCTION LIST | FUNCTION DUMP | FUNCTION STATS
-    | !FUNCTION KILL | FUNCTION RESTORE {functions} REPLACE | [FUNCTION DELETE lib] ; FUNCTION LOAD {library}
+    | SCRIPT FLUSH | SCRIPT LOAD {script} | FUNCTION LIST | FUNCTION DUMP | FUNCTION STATS
+    | FUNCTION RESTORE {functions} REPLACE | [FUNCTION DELETE lib] ; FUNCTION LOAD {library}
     | FUNCTION FLUSH | FUNCTION LOAD REPLACE {library} | REDRAFT ONCE once{i} HINCRBY hash m6 1"""
-_SESSIONS = """PING | ECHO x | SELECT 1 | QUIT | !AUTH secret | HELLO 3 | RESET | READONLY | READWRITE | ASKING
-    | MULTI | MULTI ; DISCARD | WATCH hash | WATCH hash ; UNWATCH
+_SESSIONS = """PING | ECHO x | SELECT 1 | QUIT | HELLO 3 | RESET | READONLY | READWRITE | ASKING
+    | ACL SETUSER u on >secret ; AUTH u secret | MULTI | MULTI ; DISCARD | WATCH hash | WATCH hash ; UNWATCH
     | WATCH hash ; MULTI ; HSET hash m5 {i} ; XADD groups * f v ; EXEC | CLIENT ID | CLIENT GETNAME
     | CLIENT SETNAME x | CLIENT SETINFO LIB-NAME x | CLIENT INFO | CLIENT LIST | CLIENT KILL ID 999999
     | [CLIENT PAUSE 9 WRITE] ; CLIENT UNPAUSE | CLIENT UNPAUSE | CLIENT REPLY ON | CLIENT ON-UNKNOWN-OUTCOME ERROR
@@ -168,20 +172,20 @@ _SESSIONS = """PING | ECHO x | SELECT 1 | QUIT | !AUTH secret | HELLO 3 | RESET 
     | CLIENT TRACKINGINFO | CLIENT TRACKING ON OPTIN ; CLIENT CACHING YES | SUBSCRIBE c | PSUBSCRIBE c*
     | SSUBSCRIBE c | UNSUBSCRIBE c | PUNSUBSCRIBE c* | SUNSUBSCRIBE c | PUBLISH c x | SPUBLISH c x | PUBSUB CHANNELS
     | PUBSUB SHARDCHANNELS | PUBSUB NUMSUB c | PUBSUB SHARDNUMSUB c | PUBSUB NUMPAT | MONITOR | REPLCONF rdb-only 1"""
-_SERVER = """INFO | INFO everything | TIME | LASTSAVE | ROLE | LOLWUT | !FAILOVER | !SHUTDOWN ABORT | SAVE ; SAVE
+_SERVER = """INFO | INFO everything | TIME | LASTSAVE | ROLE | LOLWUT | SAVE ; SAVE
     | SAVE ; BGSAVE | SAVE ; BGREWRITEAOF | MEMORY DOCTOR | MEMORY STATS | MEMORY PURGE | MEMORY MALLOC-STATS
     | COMMAND COUNT | COMMAND INFO get | COMMAND DOCS get | COMMAND LIST | COMMAND GETKEYS GET a
     | COMMAND GETKEYSANDFLAGS GET a | ACL WHOAMI | ACL CAT | ACL USERS | ACL LIST | ACL SETUSER u{i} on
-    | ACL GETUSER u{i} | ACL DRYRUN default GET a | ACL DELUSER u{i} | ACL GENPASS | ACL LOG | !ACL LOAD | !ACL SAVE
-    | CONFIG GET maxmemory | CONFIG SET timeout 90{i} | CONFIG RESETSTAT | !CONFIG REWRITE
+    | ACL GETUSER u{i} | ACL DRYRUN default GET a | ACL DELUSER u{i} | ACL GENPASS | ACL LOG | ACL SAVE | ACL LOAD
+    | CONFIG GET maxmemory | CONFIG SET timeout 90{i} | CONFIG RESETSTAT | CONFIG REWRITE
     | [HOTKEYS START METRICS 1 CPU] ; HOTKEYS STOP | HOTKEYS GET | HOTKEYS RESET
-    | HOTKEYS START METRICS 1 CPU ; HOTKEYS STOP | MODULE LIST | !MODULE LOAD x | !MODULE LOADEX x
-    | !MODULE UNLOAD x | SLOWLOG GET | SLOWLOG LEN | SLOWLOG RESET | COMMANDLOG GET 1 slow | COMMANDLOG LEN slow
-    | COMMANDLOG RESET slow | LATENCY LATEST | LATENCY HISTORY command | !LATENCY GRAPH none | LATENCY HISTOGRAM get
+    | HOTKEYS START METRICS 1 CPU ; HOTKEYS STOP | MODULE LIST
+    | SLOWLOG GET | SLOWLOG LEN | SLOWLOG RESET | COMMANDLOG GET 1 slow | COMMANDLOG LEN slow
+    | COMMANDLOG RESET slow | LATENCY LATEST | LATENCY HISTORY command | LATENCY GRAPH command | LATENCY HISTOGRAM get
     | LATENCY RESET | LATENCY DOCTOR | DEBUG SLEEP 0 | DEBUG SDSLEN text1 | DEBUG STRUCTSIZE
     | DEBUG SET-ACTIVE-EXPIRE 1 | DEBUG SET-DISABLE-DENY-SCRIPTS 0 | DEBUG CHANGE-REPL-ID | DEBUG JMAP
     | DEBUG DICT-RESIZING 1 | DEBUG PAUSE-CRON 0 | DEBUG QUICKLIST-PACKED-THRESHOLD 1 | DEBUG REPLYBUFFER RESIZING 1
-    | DEBUG STRINGMATCH-LEN 9 a* | !DEBUG ERROR x | DEBUG LOG x | DEBUG PROTOCOL integer | DEBUG POPULATE 2 made{i}
+    | DEBUG STRINGMATCH-LEN 9 a* | DEBUG LOG x | DEBUG PROTOCOL integer | DEBUG POPULATE 2 made{i}
     | PFSELFTEST""" + _for_each(
     "OBJECT XGROUP XINFO JSON.DEBUG FT.CURSOR SCRIPT FUNCTION CLIENT PUBSUB MEMORY COMMAND ACL CONFIG HOTKEYS MODULE"
     " SLOWLOG COMMANDLOG LATENCY DEBUG CLUSTER SENTINEL REDRAFT",
@@ -189,30 +193,84 @@ _SERVER = """INFO | INFO everything | TIME | LASTSAVE | ROLE | LOLWUT | !FAILOVE
 )
 _CLUSTER = """CLUSTER MYID | CLUSTER MYSHARDID | CLUSTER LINKS | CLUSTER INFO | CLUSTER SLOTS | CLUSTER SHARDS
     | CLUSTER NODES | CLUSTER REPLICAS {id} | CLUSTER SLAVES {id} | CLUSTER COUNT-FAILURE-REPORTS {id}
-    | !CLUSTER FAILOVER | CLUSTER SAVECONFIG | CLUSTER KEYSLOT a | CLUSTER COUNTKEYSINSLOT 7
+    | CLUSTER SAVECONFIG | CLUSTER KEYSLOT a | CLUSTER COUNTKEYSINSLOT 7
     | CLUSTER GETKEYSINSLOT 7 2 | CLUSTER SLOT-STATS SLOTSRANGE 7 9 | CLUSTER MIGRATION STATUS ALL
-    | !CLUSTER ADDSLOTS 1 | !CLUSTER ADDSLOTSRANGE 1 2 | !CLUSTER BUMPEPOCH | !CLUSTER DELSLOTS 1
-    | !CLUSTER DELSLOTSRANGE 1 2 | !CLUSTER FLUSHSLOTS | !CLUSTER FORGET x | !CLUSTER MEET 127.0.0.1 1
-    | !CLUSTER REPLICATE x | !CLUSTER RESET | !CLUSTER SET-CONFIG-EPOCH 1 | !CLUSTER SETSLOT 1 STABLE
     | SENTINEL GET-MASTER-ADDR-BY-NAME mymaster | SENTINEL MASTERS | SENTINEL MASTER mymaster
     | SENTINEL REPLICAS mymaster | SENTINEL SLAVES mymaster | SENTINEL MYID | SENTINEL SENTINELS mymaster
-    | SENTINEL CKQUORUM mymaster | !SENTINEL CONFIG GET x | !SENTINEL DEBUG | !SENTINEL FAILOVER x
-    | !SENTINEL FLUSHCONFIG | !SENTINEL INFO-CACHE x | !SENTINEL IS-MASTER-DOWN-BY-ADDR a 1 1 x
-    | !SENTINEL MONITOR x a 1 1 | !SENTINEL PENDING-SCRIPTS | !SENTINEL REMOVE x | !SENTINEL RESET x
-    | !SENTINEL SET x a b | !SENTINEL SIMULATE-FAILURE x | REDRAFT TABLE | REDRAFT SHARDS | REDRAFT LEADERS
+    | SENTINEL CKQUORUM mymaster | REDRAFT TABLE | REDRAFT SHARDS | REDRAFT LEADERS
     | REDRAFT OVERVIEW | REDRAFT REPORT | REDRAFT MEMBERS | REDRAFT VIEW | REDRAFT STATUS | REDRAFT MOVES
-    | REDRAFT TRANSACTIONS | REDRAFT SLOT-BYTES 7 9 | REDRAFT BALANCE-LEADERS | !REDRAFT REBALANCE x
-    | !REDRAFT JOIN x x x | !REDRAFT REMOVE 9 | !REDRAFT REPLACE 8 9 | !REDRAFT PROMOTE 9 | !REDRAFT TRANSFER 9
-    | !REDRAFT TRANSFER-SHARD 9 9 | !REDRAFT LEAVE | !REDRAFT GATEWAY x x | !REDRAFT MOVE 1 9 | !REDRAFT CANCEL 9
-    | !REDRAFT SPLIT 9 | !REDRAFT MERGE 8 9 | !REDRAFT PEER x x x x x | !REDRAFT PROOF x x x x | !REDRAFT LOGIN x
-    | !REDRAFT FOUND x x x x | !REDRAFT INVITE x | !REDRAFT REPLICAS 9 9 | !REDRAFT CHANGES x x x
-    | !REDRAFT ENTRIES x x | !REDRAFT RESERVE x x | !REDRAFT IMAGE x | !REDRAFT IMAGE-READ x x x | !REDRAFT EXPORT x
-    | REDRAFT CUT"""
+    | REDRAFT TRANSACTIONS | REDRAFT SLOT-BYTES 7 9 | REDRAFT BALANCE-LEADERS | REDRAFT GATEWAY x {level}
+    | REDRAFT LOGIN ; REDRAFT LOGIN {login} | SET a 1 ; REDRAFT CHANGES 1 FROM {index}
+    | SET a 1 ; REDRAFT ENTRIES 1 {index} | REDRAFT CUT"""
+_MEMBERSHIP = """FAILOVER | REDRAFT TRANSFER 2 | REDRAFT TRANSFER 2 ; CLUSTER FAILOVER | REDRAFT JOIN {joiner}
+    | REDRAFT JOIN {joiner} ; REDRAFT PROMOTE 4 | REDRAFT JOIN {joiner} ; REDRAFT REPLACE 3 4 | REDRAFT REMOVE 3
+    | REDRAFT LEAVE | REDRAFT PEER {hello} | REDRAFT PEER {hello} ; REDRAFT PROOF {proof} | REDRAFT FOUND {founders}
+    | SHUTDOWN"""
+_PLACEMENT = """REDRAFT TRANSFER-SHARD 2 2 | REDRAFT REPLICAS 2 1 2 | REDRAFT REBALANCE PLAN | REDRAFT REBALANCE
+    | REDRAFT MOVE 0-999 2 | REDRAFT MOVE 0-999 2 ; REDRAFT CANCEL 1 | REDRAFT SPLIT 1 | REDRAFT MERGE 1 2"""
+
+
+def _each_step(calls: str) -> str:
+    """A row for each call of a sequence."""
+    steps = [each.strip() for each in calls.split(";")]
+    return "".join("|" + ";".join([*steps[:at], f"[{each}]", *steps[at + 1 :]]) for at, each in enumerate(steps))
+
+
+_INTERNAL = (
+    """PEXPIRE key:{i} 1 ; HPEXPIRE expiring 1 FIELDS 1 m{i} ; REDRAFT REAP 9
+    | PEXPIRE key:{j} 1 ; REDRAFT REAP-FROM 9 0 '' 0 '' | PEXPIRE key:{k} 1 ; REDRAFT REAP-UNLOCKED 9 4000000000000
+    | REDRAFT EVICT ANY key:1{i} | REDRAFT DATABASES {j} | REDRAFT THRESHOLDS 1{i} 64 512 128 64
+    | REDRAFT WAIT-RETRY groups | REDRAFT STORE made {record} 0 | REDRAFT FETCH 9 few hash zset groups
+    | REDRAFT LOCATE hash | REDRAFT DRAW | REDRAFT EVALUATE {inputs} SINTERSTORE made set few
+    | REDRAFT CHECK-READ XREADGROUP GROUP g c STREAMS groups > | REDRAFT SEARCH {search}
+    | REDRAFT PREPARE {header} entry ; REDRAFT ABORT | REDRAFT GENERATIONS 9{i}
+    | [REDRAFT WAIT-SHARE {i} 0 1 BLPOP list 0] ; REDRAFT WAIT-REMOVE {i} DONE list"""
+    + _each_step("REDRAFT PREPARE {header} entry ; REDRAFT COMMIT {header}")
+    + _each_step("REDRAFT WAITER {i} ; BLPOP none 0 ; REDRAFT UNBLOCK {i}")
+    + _each_step("REDRAFT RECEIPT r{i} 4000000000000 x ; REDRAFT GET-RECEIPT r{i}")
+    + _each_step("REDRAFT INDEX {indexes} ; REDRAFT DROP-INDEX other")
+    + _each_step(
+        """REDRAFT WAIT-ADD {i} 0 1 XREADGROUP GROUP g c BLOCK 0 STREAMS groups > ; REDRAFT WAIT-PLACE {i} groups
+        ; REDRAFT WAIT-SKIPS {j} 0 XREADGROUP GROUP g c BLOCK 0 STREAMS groups >
+        ; REDRAFT WAIT-REMOVE {i} DONE groups"""
+    )
+    + _each_step(
+        """REDRAFT FORGET ; REDRAFT SCRIPT {script} ; REDRAFT PIN-SCRIPT {script} ; REDRAFT HAS-SCRIPT {sha}
+        ; REDRAFT GET-SCRIPT {sha} ; REDRAFT UNLOAD lib ; REDRAFT FUNCTIONS lib {library} ; REDRAFT GET-FUNCTIONS x"""
+    )
+    + _each_step(  # the slot is that of the key `a`
+        """REDRAFT SEAL {run}0 15495-15495 0-16383 ; REDRAFT UNSEAL {run}0 ; REDRAFT SEAL {run}0 15495-15495 ''
+        ; REDRAFT GIVE {run}0 ; REDRAFT CLEAR {run}0 ; REDRAFT DECLINE {run}1 1 15495-15495 ''
+        ; REDRAFT RECEIVE {run}1 2 15495-15495 '' ; REDRAFT BULK {run}1 2 0 0 origin {bulk}
+        ; REDRAFT BRING {run}1 2 1 0 0 a {record} ; REDRAFT USAGE {run}1 {usage} ; REDRAFT OWN {run}1 2 2 0 {sources}
+        ; REDRAFT CLEAR {run}1"""
+    )
+    + _each_step(
+        """REDRAFT SETTLE {run}0 1 '' ; REDRAFT EXPECT-INDEXES {indexes} ; REDRAFT CLEAR-LIBRARY
+        ; REDRAFT SETTLE {run}1 1 0-16383"""
+    )
+)
+
+REFUSED = {
+    "is not supported": """CLUSTER ADDSLOTS 1 | CLUSTER ADDSLOTSRANGE 1 2 | CLUSTER BUMPEPOCH | CLUSTER DELSLOTS 1
+        | CLUSTER DELSLOTSRANGE 1 2 | CLUSTER FLUSHSLOTS | CLUSTER FORGET x | CLUSTER MEET 127.0.0.1 1
+        | CLUSTER REPLICATE x | CLUSTER RESET | CLUSTER SET-CONFIG-EPOCH 1 | CLUSTER SETSLOT 1 STABLE
+        | SENTINEL CONFIG GET x | SENTINEL DEBUG | SENTINEL FAILOVER x | SENTINEL FLUSHCONFIG | SENTINEL INFO-CACHE x
+        | SENTINEL IS-MASTER-DOWN-BY-ADDR a 1 1 x | SENTINEL MONITOR x a 1 1 | SENTINEL PENDING-SCRIPTS
+        | SENTINEL REMOVE x | SENTINEL RESET x | SENTINEL SET x a b | SENTINEL SIMULATE-FAILURE x""",
+    "MODULE command not allowed": "MODULE LOAD x | MODULE LOADEX x | MODULE UNLOAD x",
+    "-requested": "DEBUG ERROR requested",
+    "already node 1": "REDRAFT INVITE x",  # only a process without data accepts it
+    "IOERR": "MIGRATE nowhere 1 hash 0 1",  # a server does it as a client, with DUMP, RESTORE and DEL
+}
+"""The only calls that may fail, by a part of their error."""
 
 LOGARITHMIC = {
     "keys": _KEYS, "strings": _STRINGS, "lists": _LISTS, "hashes": _HASHES, "sets": _SETS, "sorted sets": _SORTED_SETS,
     "streams": _STREAMS, "json": _JSON, "search": _SEARCH, "scripts": _SCRIPTS, "sessions": _SESSIONS,
-    "server": _SERVER, "cluster": _CLUSTER,
+    "server": _SERVER, "cluster": _CLUSTER, "membership": _MEMBERSHIP, "placement": _PLACEMENT,
+    "internal": _INTERNAL, "busy": "SCRIPT KILL | FUNCTION KILL", "refused": "|".join(REFUSED.values()),
+    "exports": "REDRAFT RESERVE t{i} 1 | REDRAFT IMAGE 1 ; REDRAFT IMAGE-READ CURRENT 0 9",
 }  # fmt: skip
 """O(1) or O(log N)."""
 
@@ -252,12 +310,14 @@ LINEAR = {
         | FT.AGGREGATE index * GROUPBY 1 @tag REDUCE COUNT 0
         | [FT.CREATE other PREFIX 1 doc: SCHEMA tag TAG] ; FT.DROPINDEX other
         | FT.CREATE other PREFIX 1 doc: SCHEMA tag TAG ; FT.DROPINDEX other""",
-    "server": """DEBUG DIGEST | REDRAFT DIGEST | REDRAFT SLOT-KEYS 7 9 | DEBUG RELOAD | DEBUG LOADAOF | !SYNC
-        | !PSYNC ? -1 | SELECT 1 ; MSET {pairs} ; FLUSHDB | FLUSHALL ; MSET {pairs} ; FLUSHALL""",
+    "server": """DEBUG DIGEST | REDRAFT DIGEST | REDRAFT SLOT-KEYS 7 9 | DEBUG RELOAD | DEBUG LOADAOF
+        | SELECT 1 ; MSET {pairs} ; FLUSHDB | FLUSHALL ; MSET {pairs} ; FLUSHALL""",
+    "internal": "REDRAFT FETCH 0 hash zset groups | REDRAFT INDEX {indexes} ; REDRAFT DROP-INDEX other DD",
+    "exports": "SYNC | PSYNC ? -1 | REDRAFT EXPORT 1 | REDRAFT IMAGE 1",
 }  # fmt: skip
 """O(N) or O(N log N)."""
 
-LINEAR_IN_A_SCRIPT = "json.del", "json.forget"
-"""To roll back the removal of an object's member, speculation must save the order of all its members."""
+WITHOUT_THE_VALUE = "exists", "type", "expire", "persist", "ttl", "del", "unlink", "scan", "randomkey", "setex", "mset"
+"""Commands that must not read a cold value."""
 
 QUADRATIC = {"strings": "LCS text1 text2 | LCS text1 text2 IDX"}
