@@ -44,7 +44,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NO_NODE, GroupId, Index, NodeId, Term
-from redraft.levels import NEWEST, PAGES
+from redraft.levels import NEWEST, PAGED_GROUPS, PAGES
 from redraft.node.peers.amnesia import BootHistory
 from redraft.node.shards.ready_loop import Persist
 from redraft.node.transport.transaction_messages import TransactionMessage
@@ -303,6 +303,8 @@ class Invariants:
             self._look(machine, group, raft)
         if machine.node.memory.value_cache.converts and machine.node.config.metadata.level < PAGES:
             raise InvariantError(f"node {machine.id} stores values in pages that older nodes cannot read")
+        if machine.node.memory.value_cache.pages.stream_level >= PAGED_GROUPS > machine.level:
+            raise InvariantError(f"node {machine.id} pages consumer groups before its upgrade")
         for shard_ctx in machine.node.shards:
             if (pages := shard_ctx.shard.keyspace.cold_store.pages).pins:
                 check_pins(machine.disk.images[shard_ctx.shard.group], pages)

@@ -317,7 +317,8 @@ class ThreeNodes(Subject):
         for argv in few_commands(self.size):
             assert not self.call(argv).startswith(b"-")
         fleet.pass_time(1000)
-        self.call([b"DBSIZE"])  # the next request records the access times of the new keys
+        for shard_ctx in [each for world in fleet.worlds.values() for each in world.node.shards]:
+            shard_ctx.refresh()  # or the next request would record the access times of the new keys
         if row.command.name == "redraft|found":
             node.cluster = node.cluster._replace(id=new_cluster_id("1=a:1", 1, 0))
         handshake = OutboundHandshake(fleet[2].node.network.dialer, node.id, b"FRAMES", b"n" * NONCE_BYTES)
@@ -338,10 +339,11 @@ class ThreeNodes(Subject):
         return first_reply(self.client, argv, self._step)
 
     def settle(self) -> None:
+        self.fleet.pass_time(2 * RAFT_TICK_MS)
         if 4 in self.fleet[1].node.config.raft.conf.members() and 4 not in self.fleet.worlds:
             self.fleet.add(4)
             self.fleet[4].node.network.members.incarnation = "new"
-        self.fleet.pass_time(5 * RAFT_TICK_MS)  # a new node catches up, but is not promoted yet
+            self.fleet.pass_time(2 * RAFT_TICK_MS)
 
 
 class OnDisk(Subject):

@@ -161,7 +161,7 @@ class PackedStrings(Sequence[bytes]):
         distance, done, copied = OFFSET_BYTES * (self._count - count), 0, 1 + OFFSET_BYTES * (count + 1)
         width, remainder = divmod(len(record) - copied, count or 1)
         is_uniform = not remainder and record.startswith(_uniform_offsets(count, width), 1)
-        runs, strings = [], []
+        runs, strings = [], list[bytes]()
         for first, stop, string in splices:
             start, end = _offset_at(record, OFFSET_BYTES * first)[0], _offset_at(record, OFFSET_BYTES * stop)[0]
             runs.append((done, first + (string is not None), distance))
