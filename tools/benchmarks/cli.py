@@ -18,6 +18,7 @@ SUBCOMMANDS = {
     "cluster": "cluster throughput; cost of more processes or shards",
     "latency": "latency of one unpipelined client",
     "clients": "throughput and p99 against 1 to 1,000 clients, with and without contention",
+    "workers": "jobs per second with 1,000 blocked workers, on 8 shards and on one",
     "failover": "write outage after a leader is killed: tools/failover with default settings",
     "forwarding": "CPU cost of a forwarded command, compared with a local one",
     "heavy": "expensive commands on large collections",
