@@ -44,6 +44,11 @@ class BlockingCall(NamedTuple):
         """Whether other clients cannot get the same elements. Only XREAD does not consume."""
         return self.group is not None or not self.reads_streams
 
+    @property
+    def destination(self) -> bytes:
+        """The second key of a call that `has_destination`."""
+        return self.argv[2]
+
     def id_position(self, index: int) -> int:
         """The position in `argv` of the stream id for `keys[index]`."""
         return self.first_key + len(self.keys) + index

@@ -53,8 +53,8 @@ def wait_skips(context: Context, argv: list[bytes]) -> int:
 )  # fmt: skip
 def wait_place(context: Context, argv: list[bytes]) -> int:
     token, waiters = parse.positive(argv[2]), context.keyspace.waiters
-    ends = [waiters.ends((context.database, key)) for key in argv[3:]]
-    is_first, is_last = all(first in (0, token) for first, _ in ends), all(last == token for _, last in ends)
+    ends = [waiters.is_at_ends((context.database, key), token) for key in argv[3:]]
+    is_first, is_last = map(all, zip(*ends, strict=True))
     return IS_PRESENT * (token in waiters.placeholders) | IS_FIRST * is_first | IS_LAST * is_last
 
 

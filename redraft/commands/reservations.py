@@ -111,8 +111,7 @@ def _rivals(context: Context, key: bytes, call: BlockingCall) -> Iterator[Waiter
     """The waiters that compete with a consuming call, from the first placeholder on. For entries to claim, those are
     only the ones that can get something."""
     waiters, db_key = context.keyspace.waiters, (context.database, key)
-    wanted = call.type_name, call.group, None
-    lanes = [lane for lane in waiters.by_key[db_key] if (lane.type_name, lane.group, lane.after) == wanted]
+    lanes = [lane for lane in waiters.by_group.get((db_key, call.group), ()) if lane.type_name == call.type_name]
     value = None if call.claim_ms is None else value_of_type(context, key, call.type_name)
     if isinstance(value, Stream) and call.group in value.groups:
         lanes = [lane for lane in lanes if _can_supply(context, value, call._replace(claim_ms=lane.claim_ms), 0)]

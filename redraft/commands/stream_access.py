@@ -16,20 +16,22 @@ POLL_RESOLUTION_MS = 50
 """A consumer's attempts that find nothing are recorded at most this often, so that polling rarely changes the key."""
 
 
-def mutable_stream(context: Context, key: bytes, *, notify: bool = False, wakes: bool = False) -> Stream:
+def mutable_stream(context: Context, key: bytes, *groups: bytes, notify: bool = False, wakes: bool = False) -> Stream:
     """Get an existing stream for modification. `notify` signals its watchers, and `wakes` retries its blocked readers.
 
-    Every change retries them below feature level 22, and if one of them spans shards: unread entries are reserved for
-    its placeholder (`commands.reservations`), so new readers would be stuck behind it.
+    Every change retries them below feature level 22. If one of them spans shards, those of the changed `groups` are
+    always retried: unread entries are reserved for its placeholder (`commands.reservations`), so new readers would be
+    stuck behind it.
     """
     waiters = context.keyspace.waiters
-    is_quiet = waiters.by_key and not wakes and context.level >= REDIS_8
-    state = waiters.touch_state((context.database, key)) if is_quiet else None
-    stream = context.mutable(key, Stream, notify=notify)
+    if waiters.by_key and not wakes and context.level >= REDIS_8:
+        waiters.changed_groups = frozenset(groups)
+    try:
+        stream = context.mutable(key, Stream, notify=notify)
+    finally:
+        waiters.changed_groups = None
     assert stream is not None
     context.db.footprint.pages.stream_level = context.level
-    if is_quiet:
-        waiters.untouch((context.database, key), state)
     return stream
 
 
@@ -38,7 +40,7 @@ def mutable_group(
 ) -> tuple[Stream, Group]:
     """Get an existing stream and group for modification. As in Redis, watchers are not signaled. `changes` is added to
     the database's change counter."""
-    stream = mutable_stream(context, key, wakes=wakes)
+    stream = mutable_stream(context, key, name, wakes=wakes)
     context.db.changes += changes
     return stream, stream.groups.changing(name)
 

@@ -16,15 +16,18 @@ after the command. Without waiters this costs nothing.
 After a failover, the command is retried on the new leader with its original start time and keeps its queue position.
 
 A key's queue is divided into *lanes* of waiters that want the same from it. Once one of them gets nothing, the rest of
-its lane need not be visited, so a write costs the same however many others wait.
+its lane need not be visited, so a write costs the same however many others wait. For the same reason, a change that
+adds no data concerns only the lanes of its consumer group.
 
-Invariants (`check`): `by_key` indexes exactly the keys of all waiters; a lane is in order of `began_ms` and arrival.
+Invariants (`check`): `by_key` indexes exactly the keys of all waiters; a lane is in order of `began_ms` and arrival,
+and one of XREADs first in order of their stream ids.
 
 `shard.executor` serves waiters, and `node.replica.access.blocking` manages their clients.
 """
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
 from heapq import heappop, heapreplace, merge
@@ -41,6 +44,10 @@ ListEnd = tuple["DbKey", bool]
 """A list, and whether its left end is meant."""
 DbKey = tuple[int, bytes]
 """(database, key)"""
+Groups = frozenset[bytes | None] | None
+"""The consumer groups that a change concerns, among which None stands for the pops. Instead of a set, None means that
+the key may have new data for any waiter."""
+_STREAM_ID = re.compile(rb"(\d{1,20})-(\d{1,20})")
 
 
 class Waiter(msgspec.Struct, array_like=True):
@@ -80,29 +87,44 @@ class Lane(NamedTuple):
     group: bytes | None = None
     claim_ms: int | None = None
     after: bytes | None = None
-    """The stream id of an XREAD, which is the only waiter that consumes nothing."""
+    """Set for XREAD, which is the only waiter that consumes nothing: empty for one plain id, otherwise its ids."""
 
 
 _Place = tuple[int, int, Waiter]
-"""A waiter behind its `began_ms` and the number of its arrival."""
+"""A waiter behind its `began_ms` and the number of its arrival. In a lane, an XREAD has its id in the higher bits."""
 
 
-def _lanes_of(waiter: Waiter) -> dict[bytes, Lane]:
-    """A waiter's lane at each of its keys."""
-    argv, keys, type_name, is_placeholder = waiter.argv, waiter.keys, waiter.type_name, bool(waiter.node)
+def _lanes_of(place: _Place) -> dict[bytes, tuple[Lane, _Place]]:
+    """A waiter's lane at each of its keys, and its place there."""
+    began_ms, arrival, waiter = place
+    if waiter.consumes:
+        return dict.fromkeys(waiter.keys, (_consumer_lane(waiter), place))
+    ids: dict[bytes, bytes] = {}
+    for key, after in zip(waiter.keys, waiter.argv[-len(waiter.keys) :], strict=True):
+        ids[key] = ids[key] + b" " + after if key in ids else after
+    lanes = {}
+    for key, after in ids.items():
+        plain = _STREAM_ID.fullmatch(after)
+        rank = int(plain[1]) << 128 | int(plain[2]) << 64 | began_ms if plain else began_ms
+        lanes[key] = Lane(waiter.type_name, bool(waiter.node), after=b"" if plain else after), (rank, arrival, waiter)
+    return lanes
+
+
+def _consumer_lane(waiter: Waiter) -> Lane:
+    argv, type_name, is_placeholder = waiter.argv, waiter.type_name, bool(waiter.node)
     if type_name != b"stream":
-        return dict.fromkeys(keys, Lane(type_name, is_placeholder))
-    if not waiter.needs_key:
-        ids: dict[bytes, bytes] = {}
-        for key, after in zip(keys, argv[-len(keys) :], strict=True):
-            ids[key] = ids[key] + b" " + after if key in ids else after
-        return {key: Lane(type_name, is_placeholder, after=after) for key, after in ids.items()}
+        return Lane(type_name, is_placeholder)
     options, at = {}, 1
     while (word := argv[at].lower()) != b"streams":
         options[word] = argv[at + 1]
         at += {b"noack": 1, b"group": 3}.get(word, 2)
     claim_ms = int(options[b"claim"]) if b"claim" in options else None
-    return dict.fromkeys(keys, Lane(type_name, is_placeholder, options[b"group"], claim_ms))
+    return Lane(type_name, is_placeholder, options[b"group"], claim_ms)
+
+
+def _mark(changes: dict[DbKey, Groups], db_key: DbKey, groups: Groups) -> None:
+    earlier = changes.get(db_key, groups)
+    changes[db_key] = None if earlier is None or groups is None else earlier | groups
 
 
 class Waiters(msgspec.Struct, eq=False):
@@ -111,6 +133,8 @@ class Waiters(msgspec.Struct, eq=False):
     by_token: dict[int, Waiter] = {}
     """In no particular order."""
     by_key: dict[DbKey, dict[Lane, list[_Place]]] = {}
+    by_group: dict[tuple[DbKey, bytes | None], dict[Lane, list[_Place]]] = {}
+    """The consuming lanes again, by their consumer group."""
     placeholders: dict[int, Waiter] = {}
     placeholder_counts: dict[DbKey, int] = {}
     """The keys that have placeholders."""
@@ -121,13 +145,15 @@ class Waiters(msgspec.Struct, eq=False):
     """The net changes since an index (`node.replica.locks.waiter_keys`) last cleared these two."""
     is_lane_exhausted: bool = False
     """Set while a waiter from `at` is handled, if the key has nothing for the rest of its lane in case it stays."""
-    claim_changes: dict[DbKey, None] = {}
-    """The keys given to `watch_claims` whose value or waiters have changed. This is not replicated state."""
+    changed_groups: Groups = None
+    """What `touch` reports. A change of a stream that adds no entry sets it for its duration."""
+    claim_changes: dict[DbKey, Groups] = {}
+    """The keys given to `watch_claims` with a changed value or a new waiter. This is not replicated state."""
     _claim_keys: set[DbKey] = set()
-    _touched: dict[DbKey, bool] = {}
+    _touched: dict[DbKey, Groups] = {}
     _places: dict[int, _Place] = {}
     _arrivals: int = 0
-    _saved: tuple[object, dict[DbKey, bool], dict[DbKey, None]] | None = None
+    _saved: tuple[object, dict[DbKey, Groups], dict[DbKey, Groups]] | None = None
     _journal: list[_Place] = []
     """The waiters that were added or removed since `save`."""
 
@@ -147,9 +173,11 @@ class Waiters(msgspec.Struct, eq=False):
             self._journal.append(place)
         if waiter.node:
             self.placeholders[waiter.token] = waiter
-        for key, lane in _lanes_of(waiter).items():
+        for key, (lane, in_lane) in _lanes_of(place).items():
             db_key = (waiter.database, key)
-            insort(self.by_key.setdefault(db_key, {}).setdefault(lane, []), place)
+            insort(places := self.by_key.setdefault(db_key, {}).setdefault(lane, []), in_lane)
+            if len(places) == 1 and lane.after is None:
+                self.by_group.setdefault((db_key, lane.group), {})[lane] = places
             if waiter.node:
                 counts[db_key] = counts.get(db_key, 0) + 1
 
@@ -164,23 +192,26 @@ class Waiters(msgspec.Struct, eq=False):
             self.removed[token] = None
         if self._saved is not None:
             self._journal.append(place)
-        for key, lane in _lanes_of(waiter).items():
+        for key, (lane, in_lane) in _lanes_of(place).items():
             db_key = (waiter.database, key)
             lanes = self.by_key[db_key]
             if len(places := lanes[lane]) > 1:
-                del places[bisect_left(places, place)]
+                del places[bisect_left(places, in_lane)]
             else:
                 del lanes[lane]
+                if lane.after is None and len(rivals := self.by_group.pop((db_key, lane.group))) > 1:
+                    del rivals[lane]
+                    self.by_group[db_key, lane.group] = rivals
             if waiter.node and (others := counts.pop(db_key) - 1):
                 counts[db_key] = others
-            if db_key in self._claim_keys:
-                self.claim_changes[db_key] = None
             if not lanes:
-                self._claim_keys.discard(db_key)
+                if db_key in self._claim_keys:
+                    self._claim_keys.remove(db_key)
+                    self.claim_changes[db_key] = None
                 del self.by_key[db_key]
                 self._touched.pop(db_key, None)
             elif waiter.node:
-                self._touched.setdefault(db_key, False)  # the waiters behind it may be next
+                _mark(self._touched, db_key, frozenset([lane.group]))  # the waiters behind it may be next
         return waiter
 
     def save(self) -> None:
@@ -196,14 +227,14 @@ class Waiters(msgspec.Struct, eq=False):
             waiter = (place := self._journal.pop())[2]
             if self.remove(waiter.token) is None:
                 self._insert(place)
-                if waiter.needs_key and _lanes_of(waiter)[waiter.keys[0]].claim_ms is not None:
+                if waiter.needs_key and _consumer_lane(waiter).claim_ms is not None:
                     self.watch_claims(waiter)
         self.version, self._touched, self.claim_changes = saved
 
-    def at(self, db_key: DbKey) -> Iterator[Waiter]:
-        """Yield the waiters that a key may serve, in FIFO order. The caller handles each before it asks for the next.
+    def at(self, db_key: DbKey, groups: Groups = None) -> Iterator[Waiter]:
+        """Yield the waiters that a key may serve, in order. The caller handles each before it asks for the next.
         A pop that stays ends its lane. So does a consuming placeholder: the shard's leader wakes those behind it."""
-        heads = sorted([(places[0], lane, places) for lane, places in self.by_key.get(db_key, {}).items()])
+        heads = sorted([(places[0], lane, places) for lane, places in self.lanes(db_key, groups).items()])
         while heads:
             place, lane, places = heads[0]
             self.is_lane_exhausted = place[2].local
@@ -217,8 +248,14 @@ class Waiters(msgspec.Struct, eq=False):
             else:
                 heapreplace(heads, (places[bisect_right(places, place)], lane, places))
 
+    def lanes(self, db_key: DbKey, groups: Groups) -> dict[Lane, list[_Place]]:
+        """The lanes that a change of a key concerns, in no particular order."""
+        if groups is None:
+            return self.by_key.get(db_key, {})
+        return {lane: places for group in groups for lane, places in self.by_group.get((db_key, group), {}).items()}
+
     def queued(self, db_key: DbKey) -> list[Waiter]:
-        """All waiters for a key, in FIFO order."""
+        """All waiters for a key. The consumers are in FIFO order."""
         return [place[2] for place in merge(*self.by_key.get(db_key, {}).values())]
 
     def from_first_placeholder(self, db_key: DbKey, lanes: list[Lane]) -> Iterator[Waiter]:
@@ -232,12 +269,13 @@ class Waiters(msgspec.Struct, eq=False):
         ]
         return map(itemgetter(2), tails[0] if len(tails) == 1 else merge(*tails))
 
-    def ends(self, db_key: DbKey) -> tuple[int, int]:
-        """The tokens of a key's first placeholder and of its last consumer; 0 for none."""
-        lanes = self.by_key.get(db_key, {}).items()
-        first = min([places[0] for lane, places in lanes if lane.are_placeholders], default=None)
-        last = max([places[-1] for lane, places in lanes if lane.after is None], default=None)
-        return first[2].token if first else 0, last[2].token if last else 0
+    def is_at_ends(self, db_key: DbKey, token: int) -> tuple[bool, bool]:
+        """Whether a consuming placeholder has no rival placeholder ahead, and whether it is behind all its rivals."""
+        if (waiter := self.placeholders.get(token)) is None:
+            return db_key not in self.placeholder_counts, False
+        lanes, own = self.by_group.get((db_key, _consumer_lane(waiter).group), {}), self._places[token]
+        first = min([places[0] for lane, places in lanes.items() if lane.are_placeholders], default=own)
+        return first is own, max([places[-1] for places in lanes.values()], default=None) is own
 
     def in_order(self) -> list[Waiter]:
         """All waiters, in FIFO order."""
@@ -247,28 +285,20 @@ class Waiters(msgspec.Struct, eq=False):
         """Record that a key is about to change."""
         db_key = (database, key)
         if db_key in self.by_key:
-            self._touched[db_key] = True
+            if (groups := self.changed_groups) is None:
+                self._touched[db_key] = None
+            elif db_key in self.placeholder_counts or db_key in self._touched:
+                _mark(self._touched, db_key, groups)
             if db_key in self._claim_keys:
-                self.claim_changes[db_key] = None
-
-    def touch_state(self, db_key: DbKey) -> bool | None:
-        """A key's value in `take_touched`; None if it is untouched."""
-        return self._touched.get(db_key)
-
-    def untouch(self, db_key: DbKey, state: bool | None) -> None:
-        """Restore an earlier `touch_state`. A queue with a placeholder is scanned all the same."""
-        if state is None and db_key not in self.placeholder_counts:
-            self._touched.pop(db_key, None)
-        elif db_key in self._touched:
-            self._touched[db_key] = bool(state)
+                _mark(self.claim_changes, db_key, groups)
 
     def watch_claims(self, waiter: Waiter) -> None:
         """Report the keys of a blocked XREADGROUP CLAIM in `claim_changes`, for as long as they have waiters."""
         for key in waiter.keys:
             self._claim_keys.add((waiter.database, key))
-            self.claim_changes[waiter.database, key] = None
+            _mark(self.claim_changes, (waiter.database, key), frozenset([_consumer_lane(waiter).group]))
 
-    def take_claim_changes(self) -> dict[DbKey, None]:
+    def take_claim_changes(self) -> dict[DbKey, Groups]:
         """Return and reset `claim_changes`."""
         changes, self.claim_changes = self.claim_changes, {}
         return changes
@@ -281,9 +311,8 @@ class Waiters(msgspec.Struct, eq=False):
                 for key in waiter.keys:
                     self.touch(database, key)
 
-    def take_touched(self) -> dict[DbKey, bool]:
-        """Return and reset the awaited keys touched since the last call, in order. The value is False if a key has
-        no new data, and only its reservations may have changed."""
+    def take_touched(self) -> dict[DbKey, Groups]:
+        """Return and reset the awaited keys touched since the last call, in order."""
         touched, self._touched = self._touched, {}
         return touched
 
@@ -296,6 +325,6 @@ class Waiters(msgspec.Struct, eq=False):
         rebuilt = Waiters()
         for place in sorted(self._places.values()):
             rebuilt._insert(place)
-        assert (self.by_token, self.by_key) == (rebuilt.by_token, rebuilt.by_key)
+        assert (self.by_token, self.by_key, self.by_group) == (rebuilt.by_token, rebuilt.by_key, rebuilt.by_group)
         assert (self.placeholders, self.placeholder_counts) == (rebuilt.placeholders, rebuilt.placeholder_counts)
         assert self.added.keys() <= self.by_token.keys()

@@ -36,6 +36,7 @@ from redraft.errors import CommandError, StorageError
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.waiters import Waiter
+from redraft.levels import SHARED_WAITS
 from redraft.resp.budget import TOO_LARGE, TOO_LARGE_AFTER_WRITE, ReplyBudget, reply_bytes
 from redraft.resp.reply import OK, QUEUED
 from redraft.shard.batch import Batch, Recipients, Run, Transaction, TransactionStep
@@ -596,13 +597,16 @@ class Executor:
         selected = context.database, context.db
         places = deque(waiters.take_touched().items())
         while places:
-            place, has_changed = places.popleft()
+            place, groups = places.popleft()
             self.write_context.select(place[0])
-            scan = QueueScan(context, place[1], has_changed=has_changed) if waiters.placeholders else None
-            for waiter in waiters.at(place):
+            scan = QueueScan(context, place[1], has_changed=groups is None) if waiters.placeholders else None
+            for waiter in waiters.at(place, groups if context.level >= SHARED_WAITS else None):
                 if scan is not None and (action := scan.action_for(waiter)) is not Action.RETRY:
                     if action is Action.WAKE:
                         self.write_context.served.append((waiter.token, waiter))
+                        if not waiter.consumes and context.level >= SHARED_WAITS:  # or every write would wake it again
+                            self.keyspace.remove_waiter(waiter.token)
+                            waiters.take_touched()  # it has delayed nobody
                     continue
                 reply = self._retry(waiter, place[1])
                 touched = waiters.take_touched()

@@ -13,7 +13,7 @@ from functools import partial
 from redraft.commands.reservations import value_of_type
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.key_set import KeySet
-from redraft.keyspace.waiters import DbKey
+from redraft.keyspace.waiters import DbKey, Groups
 from redraft.node.base.state import ShardState
 from redraft.node.base.timers import Timer
 from redraft.node.core import NodeCore
@@ -40,22 +40,26 @@ class ClaimTimers:
         self._pause = node.clients.pause
         self._now_ms = now_ms
         """Reads the replicated clock."""
-        self._scheduled: dict[DbKey, tuple[Timer, int]] = {}
-        """Each stream's timer, and the earliest time for its next retry."""
+        self._scheduled: dict[DbKey, tuple[Timer, int, int]] = {}
+        """Each stream's timer, when it is due, and the earliest time for its next retry."""
 
     def update(self) -> None:
-        """Reset the timers of the streams whose entries or waiters have changed."""
-        for db_key in self._shard.keyspace.waiters.take_claim_changes():
-            timer, earliest_ms = self._scheduled.pop(db_key, (None, 0))
+        """Reset the timers of the streams that have changed. A change of single groups can only advance one."""
+        for db_key, groups in self._shard.keyspace.waiters.take_claim_changes().items():
+            due_ms = None if self._shard.raft.leader is None else self._maybe_due_ms(db_key, groups)
+            timer, old_due_ms, earliest_ms = self._scheduled.get(db_key, (None, 0, 0))
             if timer is not None:
+                if groups is not None and (due_ms is None or due_ms >= old_due_ms):
+                    continue
                 timer.cancel()
-            if self._shard.raft.leader is not None and (due_ms := self._maybe_due_ms(db_key)) is not None:
+                del self._scheduled[db_key]
+            if due_ms is not None:
                 self._schedule(db_key, max(due_ms, earliest_ms), earliest_ms)
 
-    def _maybe_due_ms(self, db_key: DbKey) -> int | None:
+    def _maybe_due_ms(self, db_key: DbKey, groups: Groups = None) -> int | None:
         """When the first of a stream's waiters can claim an entry."""
         min_idle_ms: dict[bytes, int] = {}
-        for lane in self._shard.keyspace.waiters.by_key.get(db_key, ()):
+        for lane in self._shard.keyspace.waiters.lanes(db_key, groups):
             if lane.group is not None and lane.claim_ms is not None:
                 min_idle_ms[lane.group] = min(lane.claim_ms, min_idle_ms.get(lane.group, lane.claim_ms))
         if not min_idle_ms:
@@ -74,11 +78,11 @@ class ClaimTimers:
     def _schedule(self, db_key: DbKey, due_ms: int, earliest_ms: int) -> None:
         delay_ms = min(max(due_ms - self._now_ms(), 0), MAX_DELAY_MS)
         deadline_ns = self._node.clock.monotonic_ns() + delay_ms * 1_000_000
-        self._scheduled[db_key] = self._timers.at(deadline_ns, partial(self._fire, db_key, due_ms)), earliest_ms
+        self._scheduled[db_key] = self._timers.at(deadline_ns, partial(self._fire, db_key)), due_ms, earliest_ms
 
-    def _fire(self, db_key: DbKey, due_ms: int) -> None:
-        _, earliest_ms = self._scheduled.pop(db_key)
-        if self._shard.raft.leader is None or db_key not in self._shard.keyspace.waiters.by_key:
+    def _fire(self, db_key: DbKey) -> None:
+        _, _, earliest_ms = self._scheduled.pop(db_key)
+        if self._shard.raft.leader is None or (due_ms := self._maybe_due_ms(db_key)) is None:
             return
         now_ms = self._now_ms()
         if now_ms >= due_ms:
