@@ -72,7 +72,7 @@ class TransactionService:
                 node.stats.recorder, node.clients.channels.order,
             )
         )  # fmt: skip
-        self.waits = CrossShardWaits(node, self.submit, self._messenger.send)
+        self.waits = CrossShardWaits(node, self.submit, self._messenger.send, self._availability.is_available)
         self._notifiers: list[Notifier] = []
         self.participants: list[Participant] = []
         self._active: dict[Participant, None] = {}

@@ -320,6 +320,8 @@ class Wake(ShardMessage, frozen=True):
     """Tells a client's node to try a blocking command again."""
 
     token: int
+    supply: int = 0
+    """For a shared placeholder, the length of its first list."""
 
 
 class Withdraw(ShardMessage, frozen=True):

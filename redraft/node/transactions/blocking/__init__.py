@@ -6,8 +6,8 @@ shard's waiters. When a placeholder is first in line for data (`commands.reserva
 node (`notifier`), which runs the transaction again. A command thus costs one transaction if there is data, two if it
 waits, and nothing while it is idle.
 
-From feature level 32, consecutive pops of one node for the same keys form a group (`groups`) with one placeholder in
-each shard. Joining or leaving it logs nothing, and one try serves many of them.
+From feature level 32, consecutive consumers of one node for the same keys form a group (`groups`) with one placeholder
+in each shard. Joining or leaving it changes no placeholder, and one try serves many of them.
 
 Placeholders affect only order and liveness. A lost, stale or repeated one cannot lose or duplicate an element. A
 failover or migration removes them, and the node adds them again with their original start time (`waits`).

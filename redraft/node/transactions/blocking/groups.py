@@ -30,6 +30,8 @@ class WaitGroup:
     """Equal for the groups that may be merged."""
     began_ms: int
     """When it first blocked, on the replicated clock; 0 before that."""
+    arrived_ms: int
+    """On the node's running clock."""
     waits: OrderedDict[Wait, None] = field(default_factory=OrderedDict)
     layout: Layout = field(default_factory=dict)
     """Has the shards that may have a placeholder."""
@@ -39,6 +41,8 @@ class WaitGroup:
     """The try in progress."""
     replies: dict[Wait, Reply] = field(default_factory=dict)
     """What its last run has found."""
+    supply: int = 0
+    """For moves, how many elements the next try expects. It locks as many destinations."""
     stale_shards: set[int] = field(default_factory=set)
     """The shards that expect it to register again, or `ALL_SHARDS`. Any of them makes it try again."""
 
@@ -52,6 +56,8 @@ class Wait:
     call: BlockingCall
     """What each try executes. Unlike in `argv`, `$` is resolved once it has blocked."""
     group: WaitGroup
+    began_ms: int
+    """Like that of its group, which it may have joined later."""
     early_reply: Reply = NO_REPLY
     """The reply after a timeout or CLIENT UNBLOCK, unless the try in progress returns data."""
     is_interrupted: bool = False

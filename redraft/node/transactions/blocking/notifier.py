@@ -14,7 +14,7 @@ from collections.abc import Set as AbstractSet
 from functools import partial
 
 from redraft.commands.placeholders import removal
-from redraft.commands.reservations import woken_with
+from redraft.commands.reservations import MAX_WOKEN, value_of_type, woken_with
 from redraft.ids import NodeId
 from redraft.keyspace.key_set import KeySet
 from redraft.keyspace.waiters import Waiter
@@ -24,8 +24,11 @@ from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
 from redraft.node.transport.transaction_messages import TransactionMessage, Wake
 from redraft.slots import key_slot
+from redraft.values.list import List
 
 REMOVALS_PER_TICK = 128
+GRACE_MS = 5
+"""The extra time to answer a wake-up for each earlier one, beyond `MAX_WOKEN`, that is still unanswered."""
 
 
 class Notifier:
@@ -123,11 +126,18 @@ class Notifier:
 
     def _wake(self, waiter: Waiter) -> None:
         if self._shard.raft.leader is not None and waiter.token not in self._unanswered_ms:
-            self._unanswered_ms[waiter.token] = 0
+            self._unanswered_ms[waiter.token] = GRACE_MS * min(0, MAX_WOKEN - len(self._unanswered_ms))
             if waiter.consumes:
                 self._waiter_keys.set_woken(waiter.token, is_woken=True)
-            self._send(NodeId(waiter.node), Wake(self._shard.group, waiter.token))
+            self._send(NodeId(waiter.node), Wake(self._shard.group, waiter.token, self._supply_for(waiter)))
             self._schedule_tick()
+
+    def _supply_for(self, waiter: Waiter) -> int:
+        if not waiter.is_shared:
+            return 0
+        context = self._shard.executor.read_context
+        context.select(waiter.database)
+        return len(value) if isinstance(value := value_of_type(context, waiter.keys[0], List.type_name), List) else 0
 
     def _on_answered(self, token: int) -> None:
         if self._unanswered_ms.pop(token, None) is not None:

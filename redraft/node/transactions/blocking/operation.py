@@ -4,31 +4,33 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping
 from functools import partial
-from itertools import islice
+from itertools import dropwhile, islice
 from typing import NamedTuple
 
 from redraft.commands.blocking_calls import BlockingCall
 from redraft.commands.command import Command, Reply
 from redraft.commands.errors import WRONG_TYPE
-from redraft.commands.lock_keys import keys_of
 from redraft.commands.placeholders import IS_FIRST, IS_LAST, IS_PRESENT, removal
 from redraft.error_codes import UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.keyspace.key_set import ONLY_POPS, KeySet
 from redraft.node.base.slot_map import SlotMap
+from redraft.node.base.timers import Timer
 from redraft.node.sessions.pause import changes_data
 from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.node.transactions.blocking.groups import ALL_SHARDS, Layout, Wait, WaitGroup
 from redraft.node.transactions.client_operations import SPECULATIVE_WEIGHT
 from redraft.node.transactions.execution import Execution, UnitState
-from redraft.node.transactions.footprint import shards_of
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.prediction.calls import ShardCalls
-from redraft.resp.reply import NIL_ARRAY, Status
+from redraft.resp.reply import NIL_ARRAY, PairMap, Status
+from redraft.slots import key_slot
 
 MAX_WAITS = 128
 """One try serves no more than this."""
+MAX_NEW_READERS = 32
+"""The size of a group of XREADGROUP calls at its first try, in which each of them reads all its streams."""
 WEIGHT_PER_KEY = 10
 """A try may test a key, pop from it and add a placeholder, first speculatively and then through the log."""
 WEIGHT_PER_WAIT = 5
@@ -62,12 +64,20 @@ class TryOperation(Operation):
         self.is_speculative = True
         self.declares_no_writes = not changes_data(group.command)
         self.weight = SPECULATIVE_WEIGHT + WEIGHT_PER_KEY * len(group.call.keys)
-        self.weight += WEIGHT_PER_WAIT * min(len(group.waits), MAX_WAITS)
+        reads_all = group.call.reads_streams and not group.began_ms
+        self.weight += WEIGHT_PER_WAIT * min(len(group.waits), MAX_WAITS) * (len(group.call.keys) if reads_all else 1)
         self.serves_waiter = group.began_ms > 0
         self.group = group
         self._ahead = ahead
         self._node = node
         self._on_end = on_end
+        self._expected, group.supply = min(group.supply, MAX_WAITS), 0
+        moves = islice(group.waits, self._expected or 1) if group.call.has_destination else ()
+        self._destinations = {wait.call.destination for wait in moves}
+        """Those that it locks. They are fixed here, since `plan` may be called again while the locks are held."""
+        self.must_divide = False
+        """Whether a refusal may concern only some of the destinations."""
+        self.timer: Timer | None = None
         self.error: CommandError | None = None
         """The reply to all its waits."""
         self.visited: dict[Wait, UnitState] = {}
@@ -80,17 +90,22 @@ class TryOperation(Operation):
         self.group.replies = {}
         self.registration: Registration | None = None
         self.removed_from: set[int] = set()
+        self.supply = 0
+        """The elements that are left for moves whose destinations it has not locked."""
         self._layout: Layout = {}
         self._popped_from: set[int] = set()
         self._empty: set[bytes] = set()
         """The keys that have nothing for it. That lasts, since pops serve no other waiter."""
+        self._unreserved: set[bytes] = set()
+        self._read: set[bytes] = set()
+        """The streams that the last wait has read."""
         self._places: dict[int, int] = {}
 
     def plan(self, slot_map: SlotMap) -> None:
         group = self.group
-        self.shards = set() if self._is_void() else {*shards_of(slot_map, group.command, group.call.argv)}
-        named = keys_of([(group.command, group.call.argv, group.database)] if self.shards else ())
-        self.keys = KeySet(writes=named.names())  # it changes their waiters
+        keys = () if self._is_void() else (*group.call.keys, *self._destinations)
+        self.shards = {slot_map.owners[key_slot(key)] for key in keys}
+        self.keys = KeySet(writes={(group.database, key) for key in keys})  # it changes their waiters
         if self.shards and not group.call.has_destination:
             self.keys.reads.add(ONLY_POPS)
 
@@ -100,7 +115,7 @@ class TryOperation(Operation):
         return super().kind, TryOperation, self.group.call.has_destination
 
     def _is_void(self) -> bool:
-        return self.error is not None or not self.group.waits
+        return self.error is not None or self.must_divide or not self.group.waits
 
     def run(self, execution: Execution) -> None:
         self._reset()
@@ -117,7 +132,7 @@ class TryOperation(Operation):
             if wait.is_cancelled:
                 continue
             reply = state.refusal or execution.run_unit(state, partial(self._try, execution, wait))
-            if reply is NO_REPLY or reply is None:  # None ends a prediction
+            if reply is NO_REPLY or reply is None:  # None ends a prediction, or the locked destinations
                 break
             replies[wait] = reply
         group.replies = {} if execution.is_predicting else replies
@@ -129,8 +144,12 @@ class TryOperation(Operation):
         except CommandError as error:
             reply = error.with_traceback(None)
         if reply is NO_REPLY:
+            if wait.early_reply is not NO_REPLY and len(group.waits) == 1:
+                return wait.early_reply  # it has timed out before its first try
+            if group.call.reads_streams and not group.began_ms:
+                self._poll_behind(calls, wait)
             self._register(calls)
-        elif wait is next(reversed(group.waits)):
+        elif reply is not None and group.call.consumes and wait is next(reversed(group.waits)):
             # The other placeholders are withdrawn later, so a pop from the first key needs no prepare step.
             self.removed_from = group.layout.keys() & self._layout.keys() & calls.used.keys()
             for shard in sorted(self.removed_from):
@@ -144,19 +163,54 @@ class TryOperation(Operation):
         """Pop from the first key that has data, or read all streams. Returns NO_REPLY if there is nothing."""
         call, wait.took_ns = wait.call, 0
         if call.reads_streams:
-            usable = [index for index in range(len(call.keys)) if not self._skips(calls, call, index)]
-            return self._execute(calls, wait, usable) if usable else NO_REPLY
+            return self._read_streams(calls, wait)
         for index, key in enumerate(call.keys):
             if key in self._empty:
                 continue
             shard = calls.shard_of(key)
             if self._is_first(calls, shard) or not self._skips(calls, call, index):
-                reply = self._execute(calls, wait, [index])
+                reply = self._move(calls, wait) if call.has_destination else self._execute(calls, wait, [index])
                 if reply is not NO_REPLY and not self._ignores(calls, call, index, reply):
                     self._popped_from.add(shard)
                     return reply
             self._empty.add(key)
         return NO_REPLY
+
+    def _move(self, calls: Execution, wait: Wait) -> Reply:
+        """Returns None if it needs a destination that is not locked. An empty source needs none."""
+        (source,), is_locked = wait.call.keys, wait.call.destination in self._destinations
+        if not (is_locked and self._expected):
+            length = calls.call(calls.shard_of(source), self.group.database, [b"LLEN", source], is_counted=False)
+            if length == 0 or isinstance(length, CommandError):
+                return NO_REPLY if length == 0 else length
+            if not is_locked:
+                self.supply = length if isinstance(length, int) else 0
+                return None
+        return self._execute(calls, wait, [0])
+
+    def _read_streams(self, calls: Execution, wait: Wait) -> Reply:
+        call, usable = wait.call, []
+        for index, key in enumerate(call.keys):
+            if key in self._unreserved or not (key in self._empty or self._skips(calls, call, index)):
+                usable.append(index)
+        self._read = {call.keys[index] for index in usable}
+        reply = self._execute(calls, wait, usable) if usable else NO_REPLY
+        if isinstance(reply, PairMap) and len(self.group.waits) > 1:
+            found = self._read.intersection([key for key, _ in reply])
+            self._popped_from.update(map(calls.shard_of, found))
+            if self.group.began_ms:
+                self._empty = {*call.keys} - found
+            self._unreserved = {
+                key for key in sorted(self._read - self._empty) if self._is_first(calls, calls.shard_of(key))
+            }
+        return reply
+
+    def _poll_behind(self, calls: Execution, first: Wait) -> None:
+        """Have the later waits read the streams that had nothing for one, which creates their consumers."""
+        for wait in dropwhile(lambda each: each is not first, self.group.waits):
+            for index, key in () if wait is first or wait.is_cancelled else enumerate(wait.call.keys):
+                if key in self._read:
+                    self._execute(calls, wait, [index])
 
     def _ignores(self, calls: ShardCalls, call: BlockingCall, index: int, reply: Reply) -> bool:
         """Whether a pop stays blocked although a key has the wrong type. Redis would retry it only for an element."""
@@ -222,7 +276,12 @@ class TryOperation(Operation):
     def refuse(self, errors: Mapping[int, str], only: Callable[[Command], bool] | None = None) -> None:
         if only is not None and (self.group.began_ms or not only(self.group.command)):
             return
-        if refusing := self.shards & errors.keys():
+        if not (refusing := self.shards & errors.keys()):
+            return
+        if self._destinations and self.group.signature is not None:
+            self._reset()
+            self.must_divide = True
+        else:
             self.error = CommandError(errors[min(refusing)])
 
     def complete(self, replies: list[bytes]) -> None:

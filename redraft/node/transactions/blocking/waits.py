@@ -5,7 +5,8 @@ being committed. The placeholders are removed afterwards.
 
 A wake-up is lost only with a link or a leader, and either loss makes the affected commands try again.
 
-Pops for the same keys that arrive while one of them has its first try form a group, and are tried together next.
+Consumers of the same keys that arrive while one of them has its first try form a group, and are tried together next.
+Moves may have different destinations, so their group is divided if one of those is unavailable or refuses a write.
 
 Invariants: a wait is in `_waits` and in its group exactly while it blocks its session; a group has at most one
 operation.
@@ -32,14 +33,17 @@ from redraft.node.sessions.internal_sessions import new_internal_session
 from redraft.node.sessions.origin import Origin, SessionKind
 from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.node.shards.context import ShardContext
+from redraft.node.transactions.blocking.admission import TryAdmission
 from redraft.node.transactions.blocking.groups import ALL_SHARDS, Wait, WaitGroup
-from redraft.node.transactions.blocking.operation import Registration, TryOperation
+from redraft.node.transactions.blocking.operation import MAX_NEW_READERS, MAX_WAITS, Registration, TryOperation
 from redraft.node.transactions.operation import Operation
 from redraft.node.transport.transaction_messages import TransactionMessage, Wake, Withdraw
 from redraft.resp.encoder import encode
 from redraft.resp.reply import NIL_ARRAY
 
 TRIES_PER_TICK = 32
+OVERDUE_TIMEOUTS = 2
+"""After this many election timeouts, a try waits for more than a failover. It then holds up no other waits."""
 
 
 class CrossShardWaits:
@@ -50,11 +54,13 @@ class CrossShardWaits:
         node: NodeServices[ShardContext],
         submit: Callable[[Operation], None],
         send: Callable[[NodeId, TransactionMessage], None],
+        is_available: Callable[[int], bool],
     ) -> None:
         self._node = node
         self._registry = node.registry
         self._submit = submit
         self._send = send
+        self._is_available = is_available
         self._waits: dict[Session, Wait] = {}
         self._groups: dict[int, WaitGroup] = {}
         """By token."""
@@ -66,6 +72,7 @@ class CrossShardWaits:
         """The one that has blocked last."""
         self._session = new_internal_session(node.registry, SessionKind.NODE, Origin(node.id), 0)
         self._tries = Throttle(node.scheduler, TRIES_PER_TICK)
+        self._admission = TryAdmission(self._start_try)
 
     def add_shard(self, shard_ctx: ShardContext) -> None:
         """Follow a shard's leader changes."""
@@ -84,14 +91,14 @@ class CrossShardWaits:
         if not call.consumes:
             began_ms = 0  # XREAD needs no queue position, and its first try resolves `$`
         group = self._group_for(session, command, call, began_ms)
-        wait = self._waits[session] = Wait(session, argv, call, group)
+        wait = self._waits[session] = Wait(session, argv, call, group, began_ms)
         group.waits[wait] = None
         blocked = Blocked(
             WaitKind.LEADER,
             on_timeout=partial(self._interrupt, wait, NIL_ARRAY),
             on_error=partial(self._interrupt, wait, CommandError(errors.UNBLOCKED)),
             on_cancel=partial(self._finish, wait, NO_REPLY),
-            is_queued=True,
+            is_queued=not call.consumes,  # a write before its first try would precede its `$`
         )
         self._registry.block(session, blocked)
         if call.timeout_ms:
@@ -102,12 +109,20 @@ class CrossShardWaits:
 
     def _group_for(self, session: Session, command: Command, call: BlockingCall, began_ms: int) -> WaitGroup:
         signature: Hashable = None
-        if self._node.table.level >= SHARED_WAITS and not (began_ms or call.reads_streams or call.has_destination):
-            signature = session.database, command.name, frozenset(call.keys), call.pops_left, call.demand
-            if signature in self._next:
-                return self._next[signature]
-        token = self._node.random.getrandbits(TOKEN_BITS) | 1
-        group = self._groups[token] = WaitGroup(token, session.database, command, call, signature, began_ms)
+        awaits_next = not call.reads_streams or (call.consumes and {*call.argv[call.id_position(0) :]} == {b">"})
+        if self._node.table.level >= SHARED_WAITS and awaits_next and not began_ms:
+            wanted = frozenset(call.keys), call.pops_left, call.demand, call.group, call.claim_ms
+            if (group := self._next.get(signature := (session.database, command.name, wanted))) is not None:
+                if not call.reads_streams or len(group.waits) < MAX_NEW_READERS:
+                    return group
+                self._try(self._next.pop(signature))
+        return self._new_group(session.database, command, call, signature, began_ms)
+
+    def _new_group(
+        self, database: int, command: Command, call: BlockingCall, signature: Hashable, began_ms: int
+    ) -> WaitGroup:
+        token, now_ms = self._node.random.getrandbits(TOKEN_BITS) | 1, self._node.running.now_ms()
+        group = self._groups[token] = WaitGroup(token, database, command, call, signature, began_ms, now_ms)
         return group
 
     def _start(self, group: WaitGroup) -> None:
@@ -125,6 +140,7 @@ class CrossShardWaits:
         shard = shard_index_of(message.group)
         if (group := self._groups.get(message.token)) is not None:
             group.stale_shards.add(shard)
+            group.supply = max(group.supply, message.supply)
             self._try(group, is_urgent=group.call.consumes)  # a key is reserved for it
         elif shard < len(self._node.shards):
             self._withdraw(shard, message.token)
@@ -145,20 +161,52 @@ class CrossShardWaits:
         ahead = None if group.began_ms else self._latest.get(group.signature)
         group.operation = operation = TryOperation(self._session, group, ahead, self._node.id, self._on_tried)
         if is_urgent:
-            self._submit(operation)
+            self._admission.add(operation)
         else:
-            self._tries.run(partial(self._start_try, operation))
+            self._tries.run(partial(self._admission.add, operation))
 
     def _start_try(self, operation: TryOperation) -> None:
-        for wait in reversed(operation.group.waits):
-            if (blocked := wait.session.blocked) is None or not blocked.is_queued:
-                break
-            blocked.is_queued = False
-            self._registry.census.note(wait.session)
+        group, node = operation.group, self._node
+        for wait in () if group.call.consumes else group.waits:
+            if (blocked := wait.session.blocked) is not None and blocked.is_queued:
+                blocked.is_queued = False
+                self._registry.census.note(wait.session)
+        if not group.began_ms:  # or each part of a crowd would wait for its own election timeout to count as starved
+            operation.reserved_ticks = (node.running.now_ms() - group.arrived_ms) // node.settings.heartbeat_interval
+        self._set_timer(operation)
         self._submit(operation)
+
+    def _set_timer(self, operation: TryOperation) -> None:
+        due_ns = self._node.clock.monotonic_ns() + OVERDUE_TIMEOUTS * self._node.settings.election_timeout * 1_000_000
+        operation.timer = self._registry.timers.at(due_ns, partial(self._on_overdue, operation))
+
+    def _on_overdue(self, operation: TryOperation) -> None:
+        group, operation.timer = operation.group, None
+        self._admission.release(operation)
+        if group.call.has_destination and group.signature is not None:
+            if all(map(self._is_available, operation.shards)):
+                self._set_timer(operation)
+            else:
+                self._divide(group)
+
+    def _divide(self, group: WaitGroup) -> None:
+        """Give each wait its own group, unless its move may be committing."""
+        for wait in [each for each in group.waits if not each.may_have_popped]:
+            del group.waits[wait]
+            wait.group = self._new_group(group.database, group.command, wait.call, None, wait.began_ms)
+            wait.group.waits[wait] = None
+            self._try(wait.group)
+        if self._latest.get(group.signature) is group:
+            del self._latest[group.signature]
+        if not group.waits:
+            self._end(group)
+        self._start_next(group)
 
     def _on_tried(self, operation: TryOperation) -> None:
         group, written, operation.session.written = operation.group, operation.session.written, {}
+        if operation.timer is not None:
+            operation.timer.cancel()
+            operation.timer = None
         for shard in operation.removed_from:
             group.layout.pop(shard, None)
         replies = group.replies if operation.error is None else dict.fromkeys(group.waits, operation.error)
@@ -168,25 +216,39 @@ class CrossShardWaits:
             self._finish(wait, reply)
         group.replies = {}
         for wait in operation.visited:
-            if wait.is_cancelled:
+            if wait.group is group and wait.is_cancelled:
                 self._finish(wait, wait.early_reply)
         if operation.registration is not None:
             self._on_registered(group, operation.registration)
         elif operation.error is None:
             group.stale_shards |= {ALL_SHARDS} if operation.removed_from else operation.stale_shards
-        group.operation = None
+        group.operation, group.supply = None, max(group.supply, operation.supply)
+        self._admission.release(operation)
+        if operation.must_divide:
+            self._divide(group)
         if not group.waits:
             self._end(group)
         elif group.stale_shards or operation.registration is None:
             self._try(group, is_urgent=group.call.consumes)
-        if (group.began_ms or not group.waits) and self._starting.get(group.signature) is group:
+        if group.began_ms or not group.waits:
+            self._start_next(group)
+
+    def _start_next(self, group: WaitGroup) -> None:
+        if self._starting.get(group.signature) is group:
             del self._starting[group.signature]
-            if group.signature in self._next:
-                self._start(self._next.pop(group.signature))
+            if (following := self._next.pop(group.signature, None)) is not None:
+                following.supply = 0 if group.began_ms else MAX_WAITS
+                self._start(following)
 
     def _on_registered(self, group: WaitGroup, registration: Registration) -> None:
         owner, is_first, waits = registration.group, not group.began_ms, group.waits
         group.began_ms = group.began_ms or registration.time_ms
+        for wait in waits if is_first or len(waits) == 1 else ():
+            wait.began_ms = wait.began_ms or group.began_ms
+            if not wait.call.consumes:
+                wait.call = registration.call
+            elif wait.call.demand != registration.call.demand:
+                wait.call = wait.call.as_blocked()
         if owner is group or owner.token not in self._groups:
             if owner is group:
                 group.call, group.layout = registration.call, registration.layout
@@ -195,8 +257,6 @@ class CrossShardWaits:
                 group.stale_shards.add(ALL_SHARDS)
             if is_first and group.signature is not None:
                 self._latest[group.signature] = group
-            for wait in waits if group.call.reads_streams else ():
-                wait.call = group.call
         else:
             owner.is_shared, group.waits = True, OrderedDict()
             for wait in waits:
