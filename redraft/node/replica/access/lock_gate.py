@@ -121,7 +121,7 @@ class LockGate:
         keys.update(watched := _watched(session))
         if self._is_free(keys):
             return len(steps), None
-        fed, is_queued = locks.fed_keys(), bool(session.segments)
+        fed, is_queued, reaches = locks.fed_keys(), bool(session.segments), locks.waiter_keys.reaches
         fed_by_session = fed if is_queued else set()
         for position, calls in enumerate(steps):
             keys, observed = keys_of(calls), observed_keys(locks.waiter_keys.popped_ends, calls) if fed else KeySet()
@@ -131,15 +131,15 @@ class LockGate:
                 locked = () if has_waited else locks.held().writes
                 keys = observed = KeySet(reads={name for name in locked if name[0] == session.database})
             pushed = pushed_keys(calls) if awaited else KeySet()
-            if pushed.uses(fed_by_session):
+            if reaches(pushed, fed_by_session):
                 observed = keys
             is_queued = is_queued or bool(keys.writes)
             if locks.blocks(keys) or (
                 is_queued
-                and (observed.uses(fed) or locks.is_deferred(keys) or (not has_waited and locks.is_wanted(keys)))
+                and (reaches(observed, fed) or locks.is_deferred(keys) or (not has_waited and locks.is_wanted(keys)))
             ):
                 return position, Turn(keys, lambda: None, observed, may_fail=True, feeds_waiter=pushed.uses(awaited))
-            fed_by_session = fed_by_session | locks.waiter_keys.linked(keys.writes & awaited)
+            fed_by_session = fed_by_session | (keys.writes & awaited)
             fed = fed | fed_by_session
         return len(steps), None
 

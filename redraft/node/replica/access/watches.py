@@ -38,6 +38,7 @@ from redraft.commands.scopes import Scope, covers
 from redraft.errors import CommandError
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.database import Database
+from redraft.keyspace.key_set import KeySet
 from redraft.levels import WATCH_RECORDS
 from redraft.node.base.events import Event
 from redraft.node.replica.access.key_history import KeyHistory
@@ -224,7 +225,7 @@ class Watches:
                 if step.kind is not Kind.DATA_WRITE or step.is_speculative:
                     continue  # `on_speculated` handles scripts
                 written = footprint(step, arguments, number).writes
-                if covers(written, db_key) or db_key in self._reached(written):
+                if covers(written, db_key) or db_key in self._reached(written, KeySet({db_key})):
                     return True
         return False
 
@@ -235,8 +236,9 @@ class Watches:
             found += footprint(self._table.lookup_logged(argv), argv, database).writes
         return set(self._reached(found))
 
-    def _reached(self, written: Sequence[Scope]) -> Collection[Scope]:
-        """These scopes, and the keys that blocked commands may change in turn (a BLMOVE's destination)."""
+    def _reached(self, written: Sequence[Scope], among: KeySet | None = None) -> Collection[Scope]:
+        """These scopes, and the keys that blocked commands may change in turn (a BLMOVE's destination). With `among`,
+        other keys may be left out."""
         waiters = self._keyspace.waiters
         if not waiters:
             return written
@@ -248,7 +250,7 @@ class Watches:
             lanes = waiters.by_key.get((database, key), {})
             followed += sum(map(len, islice(lanes.values(), MAX_FOLLOWED_WAITERS + 1)))
             if followed > MAX_FOLLOWED_WAITERS:
-                return reached | self._waiter_keys.linked(waiters.by_key.keys() & written)
+                return reached | self._waiter_keys.linked(waiters.by_key.keys() & written, among)
             for waiter in waiters.queued((database, key)):
                 for scope in footprint(self._table.lookup_logged(waiter.argv), waiter.argv, database).writes:
                     if scope not in reached:

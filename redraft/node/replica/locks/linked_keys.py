@@ -52,6 +52,12 @@ class LinkedKeys:
         linked = [each for each in self.components(keys) if len(each) > 1]
         return keys.union(*linked) if linked else keys
 
+    def among(self, names: set[DbKey], keys: set[DbKey]) -> set[DbKey]:
+        """Those of the `names` that the `keys` reach. Its time does not depend on the size of their components."""
+        fewer, more = (names, keys) if len(names) < len(keys) else (keys, names)
+        common = [each for each in self.components(fewer) if not each.isdisjoint(more)]
+        return (names & keys).union(*map(names.intersection, common))
+
     def add(self, group: Group) -> None:
         """Add a group, or another copy of it."""
         self._copies[group] += 1

@@ -53,12 +53,11 @@ class StarvedRequests:
         }
 
     def find_withheld(self) -> set[DbKey]:
-        """Return the keys that others may not write."""
+        """Return the keys that others may not write. The same holds for the keys that are linked to them."""
         awaited, self._longest_waits = self._waiter_keys.awaited(), {}
         for keys, waited_ticks, _ in sorted(self.leases.values(), key=lambda lease: lease.waited_ticks):
             used = {name for name in awaited if keys.uses({name})} if keys.has_prefixes else awaited & keys.names()
-            needed = awaited if keys.is_whole else self._waiter_keys.linked(used)
-            self._longest_waits |= dict.fromkeys(needed, waited_ticks)
+            self._longest_waits |= dict.fromkeys(awaited if keys.is_whole else used, waited_ticks)
         return {*self._longest_waits}
 
     def is_exempt(self, request: Hashable, keys: KeySet) -> bool:
@@ -66,5 +65,7 @@ class StarvedRequests:
         if (lease := self.leases.get(request)) is None:
             return False
         waits = self._longest_waits
-        names = waits.keys() if keys.is_whole else waits.keys() & keys.writes
+        names = (
+            waits.keys() if keys.is_whole else waits.keys() & self._waiter_keys.linked(keys.writes, KeySet({*waits}))
+        )
         return all(lease.waited_ticks >= EXEMPT_SHARE * waits[name] for name in names)

@@ -18,7 +18,7 @@ from operator import attrgetter
 import msgspec
 
 from redraft.commands.table import CommandTable
-from redraft.keyspace.key_set import DOCUMENTS, INDEXES, PREFIXES, WHOLE_SHARD, KeySet, meet
+from redraft.keyspace.key_set import DOCUMENTS, INDEXES, PREFIXES, WHOLE_SHARD, KeySet
 from redraft.keyspace.transactions import Ledger
 from redraft.keyspace.waiters import DbKey
 from redraft.node.base.events import Event
@@ -183,7 +183,7 @@ class LockTable:
     def fed_keys(self) -> set[DbKey]:
         """The awaited keys that an unapplied write may give data."""
         awaited = self.waiter_keys.awaited()
-        return self.waiter_keys.linked(self.pending.written_among(awaited)) if awaited else set()
+        return self.pending.written_among(awaited) if awaited else set()
 
     def obstacles(self, request: KeyLock) -> set[DbKey]:
         """The keys for which a request is waiting; only the overdue ones, if there are any."""
@@ -192,14 +192,18 @@ class LockTable:
             return keys.names()
         if request.is_blocked:
             found = keys.conflicting(self.overdue) or keys.conflicting(self.stalled)
-            found = found or keys.conflicting(KeySet(self._withheld, self.waiter_keys.reserved()))
+            found = found or keys.conflicting(self._for_waiters(keys, self._withheld, self.waiter_keys.reserved()))
         else:
             found = keys.conflicting(self.held())
             for other in self._queue:
                 if other is request:
                     break
                 found |= keys.conflicting(other.keys)
-        return self.waiter_keys.linked(found)
+        return self.waiter_keys.linked(found, keys)
+
+    def _for_waiters(self, keys: KeySet, withheld: set[DbKey], reserved: set[DbKey]) -> KeySet:
+        """Withheld and reserved keys as a lock, as far as they concern `keys`."""
+        return KeySet(self.waiter_keys.linked(withheld, keys), self.waiter_keys.linked(reserved, keys))
 
     def expiry_limit_ms(self, now_ms: int) -> int:
         """The latest deadline that a new expiry cycle may cover. It skips prepared keys, but knows no other lock."""
@@ -243,7 +247,10 @@ class LockTable:
 
     def is_wanted(self, keys: KeySet) -> bool:
         """Whether a new command would overtake a waiting transaction or a starved request."""
-        return keys.conflicts(self.wanted) or meet(keys.writes, self._withheld)
+        return keys.conflicts(self.wanted) or self._writes_withheld(keys)
+
+    def _writes_withheld(self, keys: KeySet) -> bool:
+        return bool(self._withheld) and self.waiter_keys.reaches(KeySet(writes=keys.writes), self._withheld)
 
     def is_deferred(self, keys: KeySet) -> bool:
         """Whether a command would overtake one of the node's own writes that is about to be batched."""
@@ -327,8 +334,8 @@ class LockTable:
 
     def _waits_for_fault(self, keys: KeySet) -> bool:
         """A reservation cannot end while a stalled transaction has another key of its waiter."""
-        linked = self.waiter_keys.linked
-        return bool(self.stalled) and KeySet(linked(keys.reads), linked(keys.writes)).conflicts(self.stalled)
+        reaches, stalled = self.waiter_keys.reaches, self.stalled
+        return bool(stalled) and (reaches(stalled, keys.writes) or reaches(KeySet(writes=stalled.writes), keys.reads))
 
     # Granting.
 
@@ -382,20 +389,20 @@ class LockTable:
         return granted
 
     def _serve_turn(self, turn: Turn, reserved: set[DbKey], fed: set[DbKey]) -> None:
-        keys = turn.keys
+        keys, reaches = turn.keys, self.waiter_keys.reaches
         if turn.ready_ticks is None:
-            if keys.uses(reserved) or keys.conflicts(self.stalled) or self._must_yield(turn, keys):
+            if reaches(keys, reserved) or keys.conflicts(self.stalled) or self._must_yield(turn, keys):
                 if turn.may_fail and keys.conflicts(self.overdue):
                     del self._queue[turn]
                     turn.on_ready()
                 return
-            if not (keys.conflicts(self.held()) or keys.conflicts(self.wanted) or turn.observed.uses(fed)):
+            if not (keys.conflicts(self.held()) or keys.conflicts(self.wanted) or reaches(turn.observed, fed)):
                 turn.ready_ticks = 0
                 turn.on_ready()
         self.contended.update(keys)
 
     def _must_yield(self, request: Hashable, keys: KeySet) -> bool:
-        return meet(keys.writes, self._withheld) and not self._starved.is_exempt(request, keys)
+        return self._writes_withheld(keys) and not self._starved.is_exempt(request, keys)
 
     def _may_grant(self, request: KeyLock, reserved: set[DbKey]) -> bool:
         keys = request.keys
@@ -403,7 +410,9 @@ class LockTable:
         if not request.may_wait:
             self._deny_taken(request, reserved)
         else:
-            request.is_blocked = request.is_paused or keys.uses(reserved) or keys.conflicts(self.stalled)
+            request.is_blocked = (
+                request.is_paused or self.waiter_keys.reaches(keys, reserved) or keys.conflicts(self.stalled)
+            )
             if self._withheld and not request.serves_waiter:
                 request.is_blocked |= self._must_yield(request.transaction_id, keys)
             self.must_poll |= request.is_paused
@@ -443,12 +452,12 @@ class LockTable:
         """Leave out the keys for which the request would have to wait."""
         keys = request.keys
         self.held()
-        for_waiters = KeySet(set() if request.serves_waiter else self._withheld, reserved)
+        for_waiters = self._for_waiters(keys, set() if request.serves_waiter else self._withheld, reserved)
         others: Iterable[KeySet] = [*self._locks(but=request.extends), self.contended, for_waiters]
         if request.extends is None and request.is_paused:
             taken = keys.names()
         else:
-            taken = self.waiter_keys.linked(set[DbKey]().union(*map(keys.conflicting, others)))
+            taken = self.waiter_keys.linked(set[DbKey]().union(*map(keys.conflicting, others)), keys)
         if KeySet(taken, taken).has_prefixes or any(database == PREFIXES for database, _ in taken):
             # The coordinator knows only an index's name, so that is granted with all its prefixes or not at all.
             taken |= {name for name in keys.names() if name[0] in (DOCUMENTS, PREFIXES)}

@@ -68,12 +68,19 @@ class WaiterKeys:
         (self._woken.add if is_woken else self._woken.discard)(token)
         self._reserved = None, set()
 
-    def linked(self, keys: set[DbKey]) -> set[DbKey]:
-        """These keys and all that are linked to them. May return its argument."""
-        if not self._shard.keyspace.waiters.by_token:
+    def linked(self, keys: set[DbKey], among: KeySet | None = None) -> set[DbKey]:
+        """These keys and all that are linked to them. It may leave out those that `among` does not use, so that a
+        crowd's keys are not listed. May return its argument."""
+        if not (keys and self._shard.keyspace.waiters.by_token):
             return keys
         self._refresh()
-        return self._links.reach(keys)
+        if among is None or among.is_whole or among.has_prefixes:
+            return self._links.reach(keys)
+        return self._links.among(among.names(), keys)
+
+    def reaches(self, keys: KeySet, others: set[DbKey]) -> bool:
+        """Whether any of these keys is one of the others, or linked to one."""
+        return bool(others) and (keys.uses(others) or keys.uses(self.linked(others, keys)))
 
     def add_linked(self, keys: KeySet) -> None:
         """Add the keys that are linked to these. A pop does not change its other sources, which are empty."""
@@ -125,16 +132,16 @@ class WaiterKeys:
         return self._links.marked
 
     def reserved(self) -> set[DbKey]:
-        """The reserved keys, and those linked to them. A follower must assume that any awaited key with data is."""
+        """The reserved keys. A follower must assume that any awaited key with data is."""
         is_leader = self._shard.raft.leader is not None
         if (is_leader and not self._woken) or not (keys := self.awaited()):
             return set()
         if not is_leader:
-            return self._links.reach(self._with_data(keys))
+            return self._with_data(keys)
         keyspace = self._shard.keyspace
         if self._reserved[0] != (state := (self._shard.applied.index, keyspace.waiters.version)):
             groups = {self._usages[token].group.keys for token in self._woken if token in self._usages}
-            reserved = self._links.reach(self._with_data(set[DbKey]().union(*groups)))
+            reserved = self._with_data(set[DbKey]().union(*groups))
             self._reserved = state if keyspace.undo_log is None else None, reserved
         return self._reserved[1]
 
@@ -143,9 +150,9 @@ class WaiterKeys:
         return (self._shard.raft.leader is None and len(self.awaited()) > MAX_EXAMINED_KEYS) or bool(self.reserved())
 
     def is_reserved(self, keys: KeySet) -> bool:
-        """Whether any of these keys is among the `reserved` ones, which a follower need not list for that."""
+        """Whether any of these keys is `reserved` or linked to one. A follower need not list them for that."""
         if self._shard.raft.leader is not None or keys.is_whole or keys.has_prefixes:
-            return keys.uses(self.reserved())
+            return self.reaches(keys, self.reserved())
         awaited = self.awaited() & keys.names()
         return any(len(each) > MAX_EXAMINED_KEYS or self._with_data(each) for each in self._links.components(awaited))
 
