@@ -29,7 +29,7 @@ from redraft.shard.shard import Shard
 
 MAX_LOOKAHEAD_CALLS = 1000
 MAX_SHARED_TICKS = 20
-"""An older turn gets no further sessions, which would inherit its timeout."""
+"""Sessions whose waiting times differ by more get separate turns, since those of one turn time out together."""
 
 
 class Refusal(enum.Enum):
@@ -61,7 +61,7 @@ class LockGate:
         """The sessions that wait or have just waited, each with its first command."""
         self._members: dict[Turn, dict[Session, Blocked]] = {}
         self._shareable: dict[Hashable, Turn] = {}
-        """The turns that are not ready, and have nothing to do with blocked commands, by their keys."""
+        """The turns that are not ready, by their keys."""
 
     def admit(self, session: Session, commands: list[list[bytes]]) -> int | Refusal:
         """Return how many of the commands may be dispatched now. If none, the session will be resumed."""
@@ -193,17 +193,16 @@ class LockGate:
 
     def _wait(self, session: Session, first: list[bytes], needed: Turn, earlier: Turn | None) -> None:
         """Block a session. One that has just had a turn keeps its place in the queue, unless others still need it."""
+        waited_ticks = 0 if earlier is None else earlier.queued_ticks
+        self._narrow(needed)
         if earlier is not None and not self._members.get(earlier):
             self._stop_sharing(turn := earlier)
             turn.keys, turn.observed, turn.ready_ticks = needed.keys, needed.observed, None
-        elif needed.observed or needed.keys.uses(self._locks.waiter_keys.awaited()):
-            turn = needed
         else:
             turn = self._shareable.setdefault(name := _name(needed), needed)
-            if turn.queued_ticks > MAX_SHARED_TICKS:
+            if abs(turn.queued_ticks - waited_ticks) > MAX_SHARED_TICKS:
                 turn = self._shareable[name] = needed
-        if earlier is not None:
-            turn.queued_ticks = max(turn.queued_ticks, earlier.queued_ticks)
+        turn.queued_ticks = max(turn.queued_ticks, waited_ticks)
         blocked = Blocked(WaitKind.LOCK, on_cancel=partial(self._forget, session))
         self._turns[session] = turn, first
         members = self._members.setdefault(turn, {})
@@ -212,6 +211,13 @@ class LockGate:
         if len(members) == 1:
             turn.on_ready = partial(self._resume, turn)
             self._locks.enqueue(turn)
+
+    def _narrow(self, turn: Turn) -> None:
+        """Leave out a queue worker's own keys while they are free, so that all workers of the queue share the turn."""
+        if len(turn.keys.writes) > 1 and (awaited := turn.keys.writes & self._locks.waiter_keys.awaited()):
+            own = KeySet(writes=turn.keys.writes - awaited)
+            if self._is_free(own):
+                turn.keys, turn.observed = turn.keys.without(own), turn.observed.without(own)
 
     def _resume(self, turn: Turn) -> None:
         self._stop_sharing(turn)
@@ -248,7 +254,7 @@ class LockGate:
 
 
 def _name(turn: Turn) -> Hashable:
-    return frozenset(turn.keys.reads), frozenset(turn.keys.writes)
+    return frozenset(turn.keys.reads), frozenset(turn.keys.writes), bool(turn.observed), turn.feeds_waiter
 
 
 def affects_later_calls(command: Command) -> bool:

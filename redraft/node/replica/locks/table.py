@@ -377,7 +377,7 @@ class LockTable:
     def _serve_queue(self) -> list[KeyLock]:
         granted, reserved, fed = [], self.waiter_keys.reserved(), self.fed_keys()
         self.must_poll = bool(fed)
-        for request in sorted(self._queue, key=_FEEDS_WAITER, reverse=True):
+        for request in self._with_pushes_first() if any(map(_FEEDS_WAITER, self._queue)) else [*self._queue]:
             if isinstance(request, Turn):
                 self._serve_turn(request, reserved, fed)
             elif self._may_grant(request, set() if request.serves_waiter else reserved):
@@ -387,6 +387,14 @@ class LockTable:
                 self.wanted.update(request.keys)
                 self.contended.update(request.keys)
         return granted
+
+    def _with_pushes_first(self) -> list[KeyLock | Turn]:
+        """The queue in the order of `Turn.feeds_waiter`. Other ordinary commands on the pushed keys share the batch of
+        the pushes, ahead of them: behind them they would meet the next reservation, and so on."""
+        pushes = [*filter(_FEEDS_WAITER, self._queue)]
+        pushed = set[DbKey]().union(*[each.keys.writes for each in pushes if isinstance(each, Turn)])
+        turns = [each for each in self._queue if isinstance(each, Turn) and not each.feeds_waiter]
+        return [*dict.fromkeys([*[each for each in turns if each.keys.uses(pushed)], *pushes, *self._queue])]
 
     def _serve_turn(self, turn: Turn, reserved: set[DbKey], fed: set[DbKey]) -> None:
         keys, reaches = turn.keys, self.waiter_keys.reaches
