@@ -133,6 +133,8 @@ def is_reserved(context: Context, key: bytes, call: BlockingCall, token: int, be
         return False
     if isinstance(value, Stream) and (call.group not in value.groups or _id_for(call, key) != b">"):
         return False
+    if not (began_ms or context.writes or _can_supply(context, value, call, 0)):
+        return False  # a cross-shard read that finds nothing must still create its consumer
     reserved = 0
     for waiter in _rivals(context, key, call):
         if waiter.token == token or 0 < began_ms < waiter.began_ms:

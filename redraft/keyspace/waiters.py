@@ -243,7 +243,8 @@ class Waiters(msgspec.Struct, eq=False):
                 ends = True
             else:
                 ends = self.is_lane_exhausted and len(places) > MAX_SHORT_LANE
-            if (ends and place[2].token in self.by_token) or places[-1] <= place:
+            is_unserved = place[2].token in self.by_token or lane.are_placeholders
+            if (ends and is_unserved) or places[-1] <= place:
                 heappop(heads)
             else:
                 heapreplace(heads, (places[bisect_right(places, place)], lane, places))

@@ -149,8 +149,9 @@ def test_waiters_for_keys_add_nothing_to_an_event(name, tags, sharing, entry):
     def keys_of(number):
         return (KEYS[sharing] % TAGS[tags][number % len(TAGS[tags])]).replace("#", str(number))
 
-    def line(timeout_ms, after="9" * 15):
-        keys = keys_of(next(numbers))
+    def line(timeout_ms, after=None):
+        keys = keys_of(number := next(numbers))
+        after = after or 10**15 - number
         if command.create and (new := sorted({*keys.split()} - created)):
             setup.ask(*map(command.create.format, new))
             fleet.settle()
@@ -170,6 +171,48 @@ def test_waiters_for_keys_add_nothing_to_an_event(name, tags, sharing, entry):
 
     crowd = Crowd(fleet, world, line)
     assert_same_costs(fleet, crowd.grow, [crowd.idle, serve, *crowd.events()])
+
+
+@pytest.mark.parametrize("name", ["XREADGROUP", "CLAIM"])
+def test_waiters_of_other_consumer_groups_add_nothing_to_an_event(name):
+    (fleet, world), numbers = cluster("leader"), count()
+    setup = world.connect()
+
+    def line(timeout_ms):
+        keys, group = KEYS["shared"] % TAGS["mixed"][(number := next(numbers)) % 2], f" g{number} "
+        say(fleet, setup, *[GROUP.format(key).replace(" g ", group) for key in keys.split()])
+        return COMMANDS[name].wait.format(keys=keys, ms=timeout_ms).replace(" g ", group)
+
+    crowd = Crowd(fleet, world, line)
+    assert_same_costs(fleet, crowd.grow, [crowd.idle, *crowd.events()])
+
+
+def test_an_entry_wakes_no_reader_that_is_awake():
+    def cost_of(entries):
+        fleet, world = cluster("leader")
+        crowd = Crowd(fleet, world, lambda _: f"XREAD COUNT 1 BLOCK 0 STREAMS {A} {B} $ $")
+        crowd.grow(100)
+        with counting() as counts:
+            say(fleet, crowd.admin, *[XADD.format(A)] * entries)
+        assert all(each.replies() for each in crowd.waiting)
+        return counts["call"]
+
+    assert cost_of(30) < 1.1 * cost_of(1)
+
+
+@pytest.mark.parametrize("name", ["BRPOP", "BLMOVE"])
+def test_workers_that_meet_a_reserved_key_add_nothing_to_an_event(name):
+    (fleet, world), numbers = cluster("leader"), count()
+    line = COMMANDS[name].wait.format(keys=KEYS["both"] % (A, A), seconds=0)
+    crowd, costs = Crowd(fleet, world, lambda _: line.replace("#", str(next(numbers)))), []
+    world.node.stats.requests.begin = mock.Mock()  # the sampler takes every request while time stands still
+    with mock.patch.object(world.node.transactions.waits, "on_wake"):
+        say(fleet, world.connect(), f"BRPOP {KEYS['shared'] % (A, B)} 0")
+        say(fleet, crowd.admin, PUSH.format(f"{{{A}}}1"))
+    for added in FEW, MANY - FEW:
+        crowd.grow(added)
+        costs.append(bytecodes(fleet, crowd.do_other_work))
+    assert costs[1] < costs[0] + MARGIN_BYTECODES
 
 
 @pytest.mark.parametrize(

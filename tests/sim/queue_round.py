@@ -46,8 +46,11 @@ class QueueRound(TransactionRound):
         fault = self._ledger.maybe_fault()
         self._require(not fault, f"a list element is lost or duplicated: {fault}")
 
+    def _queues(self) -> list[str]:
+        return self._keys
+
     def _push(self, client: ScriptedClient) -> Script:
-        transfer = Transfer((EXTERNAL,), self._random.choice(self._keys), f"e{next(self._elements)}")
+        transfer = Transfer((EXTERNAL,), self._random.choice(self._queues()), f"e{next(self._elements)}")
         return self._call(client, ("RPUSH", transfer.to, transfer.element), transfer)
 
     def _call(self, client: ScriptedClient, command: Command, transfer: Transfer) -> Script:
@@ -83,6 +86,7 @@ class WakeupRound(QueueRound):
     """A round whose consumers block without a timeout. There is an element for each, so all must be answered."""
 
     def start(self) -> None:
+        self._moves = self._random.random() < 0.4
         for _ in range(self._random.choice((1, 2, 3, 8))):  # the consumers of one node share their placeholders
             self._spawn(self._consume)
             self._spawn(self._produce)
@@ -91,13 +95,21 @@ class WakeupRound(QueueRound):
 
     def _consume(self, client: ScriptedClient) -> Script:
         if self._connect(client):
-            yield from self._call(client, ("BLPOP", *self._keys, 0), Transfer(tuple(self._keys), EXTERNAL))
+            yield from self._block(client, 0)
+
+    def _block(self, client: ScriptedClient, seconds: float) -> Script:
+        if not self._moves:
+            return self._call(client, ("BLPOP", *self._keys, seconds), Transfer(tuple(self._keys), EXTERNAL))
+        source, to = self._keys[0], self._random.choice(self._keys[1:])
+        return self._call(client, ("BLMOVE", source, to, "LEFT", "RIGHT", seconds), Transfer((source,), to))
+
+    def _queues(self) -> list[str]:
+        return self._keys[:1] if self._moves else self._keys
 
     def _poll(self, client: ScriptedClient) -> Script:
         """Join the consumers for a short time, and then make up for the element that this may have taken."""
         if self._connect(client):
-            pop = ("BLPOP", *self._keys, self._random.choice((0.001, 0.02, 0.3)))
-            yield from self._call(client, pop, Transfer(tuple(self._keys), EXTERNAL))
+            yield from self._block(client, self._random.choice((0.001, 0.02, 0.3)))
         yield from self._produce(client)
 
     def _produce(self, client: ScriptedClient) -> Script:

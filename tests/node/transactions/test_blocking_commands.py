@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from random import Random
+from unittest import mock
 
 import pytest
 
 from redraft.ids import NO_NODE
 from redraft.keyspace.key_set import ONLY_POPS, KeySet
 from redraft.levels import NEWEST
+from redraft.node.transactions.blocking.admission import TRIES_PER_KEY
 from redraft.node.transactions.blocking.notifier import Notifier
 from redraft.node.transactions.blocking.operation import MAX_WAITS
 from redraft.slots import key_slot
@@ -72,6 +74,12 @@ SCENARIOS = [
     f"BZPOPMIN {A} {B} 0; BLPOP {B} {C} 0; BZPOPMAX {C} {B} 0; BZMPOP 0 2 {D} {B} MIN; ZADD {B} 1 a 2 b 3 c",
     f"BLMOVE {A} {B} LEFT LEFT 0; BRPOPLPUSH {B} {C} 0; BLPOP {C} 0; RPUSH {A} 1; DBSIZE",
     f"BRPOPLPUSH {A} {B} 0; BLPOP {A} 0; SET {B} x; RPUSH {A} 1",
+    "".join(f"BRPOPLPUSH {A} {each} 0;" for each in (B, C, D, B2, B, f"{{{A}}}2", C, C))
+    + f"SET {D} x; SET {A} x; BRPOPLPUSH {A} {B} 0; DEL {A}; LPUSH {A} 1; LPUSH {A} 2 3 4; LPUSH {A} 5 6 7 8;"
+    f"LRANGE {B} 0 -1; LRANGE {C} 0 -1",
+    f"{GROUPS};"
+    + "".join(READ_GROUP.replace("g c ", f"g c{each} ") + ";" for each in range(6))
+    + f"XADD {C} 1 f v; MULTI, XADD {B} 2 f v, XADD {B} 3 f v, XADD {B} 4 f v, EXEC; XPENDING {B} g; DEL {C}",
     f"XADD {B} 1 f v; XREAD BLOCK 0 STREAMS {B} {C} $ $; XREAD BLOCK 0 STREAMS {A} {B} 0 2; SET {A} x;"
     f"XADD {B} 2 f v; XADD {B} 3 f v; XADD {C} 1 f v; XREAD COUNT 1 BLOCK 0 STREAMS {C} {B} 0 0",
     f"XREAD BLOCK 0 STREAMS {A} {B} 0 2; XADD {B} 2 f v; XADD {B} 3 f v",
@@ -498,3 +506,61 @@ def test_info_counts_timeouts_and_watches_on_every_route(fleet):
     assert {b"blocked_clients:12", b"clients_in_timeout_table:6", b"watching_clients:3"} <= set(info.split())
     if len(fleet.worlds) == 1:
         assert b" watch=2 " in listing
+
+
+def block_together(fleet, lines, node=1):
+    clients = [connect(fleet, node) for _ in lines]
+    for client, line in zip(clients, lines, strict=True):
+        client.ask(line)
+    fleet.pass_time(RAFT_TICK_MS)
+    return clients
+
+
+@pytest.mark.parametrize("pushes_first", [False, True])
+def test_moves_to_many_destinations_share_their_placeholder_and_transactions(fleet, pushes_first):
+    own = [f"{{{(B, C, D)[number % 3]}}}{number}" for number in range(MAX_WAITS + 20)]
+    push, statistics = f"LPUSH {A} {' '.join(own)}", fleet[1].node.transactions.statistics
+    run(fleet, push if pushes_first else "PING")
+    clients = block_together(fleet, [f"BRPOPLPUSH {A} {each} 0" for each in own])
+    assert len(shards(fleet)[0].keyspace.waiters) == (not pushes_first)
+    run(fleet, "PING" if pushes_first else push)
+    assert statistics.batches <= 4
+    expected = [[each.encode()] for each in own]
+    assert [each.replies() for each in clients] == run(fleet, *[f"LRANGE {each} 0 -1" for each in own]) == expected
+    assert not has_waiters(fleet)
+
+
+def test_an_unavailable_destination_fails_only_its_own_move():
+    fleet = sharded_fleet("remote")
+    failing, *others = block_together(fleet, [f"BRPOPLPUSH {A} {each} 0" for each in (C, B, D, B2)])
+    fleet.cut(3)
+    run(fleet, f"LPUSH {A} 1 2")
+    fleet.pass_time(2000)
+    assert sorted(reply for each in others for reply in each.replies()) == [b"1", b"2"]
+    fleet.pass_time(6000)
+    assert "CLUSTERDOWN" in str(failing.replies())
+    run(fleet, f"LPUSH {A} 3")
+    assert [reply for each in others for reply in each.replies()] == [b"3"]
+
+
+def test_consumers_that_share_placeholders_are_each_created_and_served(fleet):
+    run(fleet, *GROUPS.split("; "))
+    clients = block_together(fleet, [READ_GROUP.replace("g c ", f"g c{each} ") for each in range(70)])
+    assert max(len(shard.keyspace.waiters) for shard in shards(fleet)) <= 4
+    assert [*map(len, run(fleet, f"XINFO CONSUMERS {B} g", f"XINFO CONSUMERS {C} g"))] == [70, 70]
+    run(fleet, "MULTI", *[f"XADD {C} * f v"] * 70, "EXEC")
+    owners = {entry: consumer for entry, consumer, *_ in run(fleet, f"XPENDING {C} g - + 99")[0]}
+    assert [owners[each.replies()[0][0][1][0][0]] for each in clients] == [b"c%d" % each for each in range(70)]
+
+
+def test_a_crowd_whose_tries_must_wait_is_blocked_outside_the_coordinator():
+    fleet = sharded_fleet("one node")
+    coordinator = fleet[1].node.transactions.coordinator
+    with mock.patch.object(fleet[1].node.transactions.waits, "on_wake"):
+        block(fleet, f"BLPOP {A} {B} 0")
+        run(fleet, f"LPUSH {A} reserved")
+        block_together(fleet, [f"BLPOP {A} {{{B}}}{each} 0" for each in range(3 * TRIES_PER_KEY)])
+    sizes = [len(each.operations) for each in coordinator.attempts.values()]
+    assert len(coordinator.queue) + sum(sizes) == TRIES_PER_KEY
+    assert b"blocked_clients:%d" % (3 * TRIES_PER_KEY + 1) in run(fleet, "INFO clients")[0].split()
+    assert run(fleet, f"LPUSH {C} x", f"BLPOP {D} {C} 0") == [1, [C.encode(), b"x"]]

@@ -71,6 +71,8 @@ SCENARIOS = {
         Scenario(waiters.waiter_priority),
         Scenario(waiters.waiter_order),
         Scenario(waiters.shared_placeholders, (0,)),
+        Scenario(waiters.shared_consumers, (0,)),
+        Scenario(waiters.locked_destination, (0,)),
         Scenario(waiters.busy_queues),
         Scenario(waiters.departed_waiter),
         Scenario(waiters.migrating_waiter, (0,)),

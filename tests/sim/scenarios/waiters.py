@@ -79,6 +79,50 @@ def shared_placeholders(driver: Driver) -> None:
         expect([int(each.result()[1]) for each in waiters], [*range(pushed)], "waiters are served out of order")
 
 
+def shared_consumers(driver: Driver) -> None:
+    """The same for moves, each to its own destination, and for the consumers of a group."""
+    random = driver.random
+    for moves in True, False:
+        keys, waiters = driver.keys(1, 2, 3), {}
+        for key in () if moves else keys:
+            driver.call(1, "XGROUP", "CREATE", key, "g", "$", "MKSTREAM")
+        for own in driver.keys(*random.choices((1, 2, 2, 3, 3), k=10)):
+            named = random.sample(keys, 3) if random.random() < 0.8 else keys[:1]
+            read = ("XREADGROUP", "GROUP", "g", own, "COUNT", 1, "BLOCK", 0, "STREAMS", *named, *">" * len(named))
+            node = random.choice((COORDINATOR, COORDINATOR, COORDINATOR, *NODES))
+            waiters[own] = driver.send(node, ("BLMOVE", keys[0], own, "LEFT", "LEFT", 0) if moves else read)
+            driver.run(50)
+        for own in random.sample([*waiters], random.randint(0, 3)):
+            waiters.pop(own).connection.leave()
+        if random.random() < 0.5:
+            driver.call(1, "REDRAFT", "TRANSFER-SHARD", random.choice((1, 2)), random.choice(NODES))
+        driver.run(500)
+        pushes = [("RPUSH", keys[0], own) if moves else ("XADD", keys[0], "*", "for", own) for own in waiters]
+        while pushes:
+            driver.send(random.choice(NODES), *in_multi(pushes[: (size := random.randint(1, 5))])).result()
+            del pushes[:size]
+        for own, waiter in waiters.items():
+            found = waiter.result() if moves else waiter.result()[0][1][0][1][1]
+            expect(found, own.encode(), "waiters are served out of order")
+            held = ("LRANGE", own, 0, -1) if moves else ("XPENDING", keys[0], "g", "-", "+", 9, own)
+            expect(len(driver.call(1, *held)), 1, "an element is recorded for another waiter")
+
+
+def locked_destination(driver: Driver) -> None:
+    """Two moves share a placeholder. The first fails, and a prepared transaction holds the other's destination."""
+    source, wrong, destination, other = driver.keys(1, 2, 2, 3)
+    driver.call(1, "SET", wrong, "x")
+    for each in wrong, destination:
+        waiter = driver.send(1, ("BLMOVE", source, each, "LEFT", "RIGHT", 0))
+        driver.run(50)
+    holder = driver.send(COORDINATOR, *in_multi([("RPUSH", destination, "x"), ("INCR", other)]))
+    with driver.holding(("Vote", 3, COORDINATOR)):
+        driver.send(1, ("RPUSH", source, "y"))
+        driver.run(60)
+    expect((holder.result(), waiter.result()), ([1, 1], b"y"), "a waiter writes to a locked key")
+    expect(driver.call(1, "LRANGE", destination, 0, -1), [b"x", b"y"], "a waiter writes to a locked key")
+
+
 def busy_queues(driver: Driver) -> None:
     """One of many queues is always reserved. A command on all of them neither starves nor sees an element."""
     random = driver.random

@@ -135,6 +135,8 @@ class TryOperation(Operation):
             if reply is NO_REPLY or reply is None:  # None ends a prediction, or the locked destinations
                 break
             replies[wait] = reply
+        else:
+            self.supply = MAX_WAITS
         group.replies = {} if execution.is_predicting else replies
 
     def _try(self, calls: Execution, wait: Wait) -> Reply:
