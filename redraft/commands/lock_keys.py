@@ -30,6 +30,8 @@ _POPS = {
     "zpopmin", "zpopmax", "zmpop", "bzpopmin", "bzpopmax", "bzmpop",
 }  # fmt: skip
 _MOVES = {"lmove", "blmove", "rpoplpush", "brpoplpush"}
+_OTHER_TYPES = {"string", "bitmap", "hyperloglog", "hash", "set", "stream", "json", "scripting"}
+ANY_NUMBER = 1 << 40
 
 
 def keys_of(calls: Iterable[Call]) -> KeySet:
@@ -70,6 +72,17 @@ def fed_by_run(command: Command, argvs: list[list[bytes]], database: int, writte
     if command.name in _MOVES:
         return {(database, argv[2]) for argv in argvs}
     return set() if command.name in _POPS else written
+
+
+def most_added(command: Command, argv: list[bytes]) -> int:
+    """An upper limit on the elements that a logged call adds to lists and sorted sets."""
+    if command.kind is not _WRITE or command.name in _POPS or command.group in _OTHER_TYPES:
+        return 0
+    if command.name in _MOVES:
+        return 1
+    if command.name in ("del", "unlink") or (command.uses_first_key_only and not command.name.startswith("restore")):
+        return len(argv) - 2
+    return ANY_NUMBER
 
 
 def _name_of(scope: Scope) -> DbKey:

@@ -15,8 +15,6 @@ SCRIPTS: DbKey = (-1, b"scripts")
 FUNCTIONS: DbKey = (-1, b"functions")
 INDEXES: DbKey = (-1, b"indexes")
 """The definitions of all search indexes."""
-ONLY_POPS: DbKey = (-1, b"only pops")
-"""Read by a transaction that adds no element to any key. Its lock needs fewer keys of blocked commands."""
 RECEIPTS = -2
 """The database of the names of idempotent writes."""
 REQUESTS = -3

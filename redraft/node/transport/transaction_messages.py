@@ -133,6 +133,8 @@ class Lock(LockMessage, frozen=True):
     watch_records: dict[int, list[WatchRecord]] = {}
     """The records of each watcher's keys in this shard. Without any, only the leader's own count."""
     has_priority: bool = False
+    max_added: int | None = None
+    """How many elements the transaction expects to add to lists and sorted sets, at most."""
 
 
 class Renew(LockMessage, frozen=True):
@@ -219,6 +221,8 @@ class Granted(LockMessage, frozen=True):
     awaited: set[DbKey] = set()
     """The locked keys from which a blocked cross-shard command is waiting to consume."""
     popped_ends: set[ListEnd] = set()
+    is_limited: bool = False
+    """Whether the lock suffices only within `Lock.max_added`, and without an extension."""
 
 
 class Waiting(LockMessage, frozen=True):

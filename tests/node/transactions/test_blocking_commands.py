@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 
 from redraft.ids import NO_NODE
-from redraft.keyspace.key_set import ONLY_POPS, KeySet
+from redraft.keyspace.key_set import KeySet
 from redraft.levels import NEWEST
 from redraft.node.transactions.blocking.admission import TRIES_PER_KEY
 from redraft.node.transactions.blocking.notifier import Notifier
@@ -433,21 +433,21 @@ def test_watch_waits_for_the_waiter_behind_a_removed_placeholder(monkeypatch):
         ("BLPOP {a} {own} 0", 0, []),
         ("BLPOP {a} {own} 0", 2, [0, 1]),
         ("BLMOVE {a} {own} LEFT LEFT 0", 0, []),
-        ("BLMOVE {a} {own} LEFT LEFT 0", 1, [0, 1, 2, 3]),
-        ("BLMOVE {own} {a} LEFT LEFT 0", 0, [0, 1, 2, 3]),
+        ("BLMOVE {a} {own} LEFT LEFT 0", 1, [0]),
+        ("BLMOVE {own} {a} LEFT LEFT 0", 0, range(10)),
     ],
 )
 def test_a_pop_locks_only_the_keys_of_the_waiters_that_it_may_affect(other, elements, locked, monkeypatch):
-    fleet, own = sharded_fleet("remote"), [f"{{{A}}}{number}" for number in range(4)]
+    fleet, own = sharded_fleet("remote"), [f"{{{A}}}{number}" for number in range(10)]
     monkeypatch.setattr(fleet[3].node.transactions.waits, "on_wake", lambda message: None)
     block(fleet, f"BLPOP {A} {B} 0", 3)
     for key in own:
         block(fleet, other.format(a=A, own=key))
     if elements:
         run(fleet, f"RPUSH {A}" + " x" * elements)
-    keys = KeySet({ONLY_POPS}, {(0, A.encode())})
-    fleet[1].node.shards[0].locks.waiter_keys.add_linked(keys)
-    assert keys.names() == {ONLY_POPS, (0, A.encode()), *[(0, own[number].encode()) for number in locked]}
+    keys = KeySet(writes={(0, A.encode())})
+    fleet[1].node.shards[0].locks.waiter_keys.add_linked(keys, {*keys.writes}, 0)
+    assert keys.names() == {(0, A.encode()), *[(0, own[number].encode()) for number in locked]}
 
 
 def test_a_blocking_read_waits_for_a_prepared_transaction():
@@ -564,3 +564,27 @@ def test_a_crowd_whose_tries_must_wait_is_blocked_outside_the_coordinator():
     assert len(coordinator.queue) + sum(sizes) == TRIES_PER_KEY
     assert b"blocked_clients:%d" % (3 * TRIES_PER_KEY + 1) in run(fleet, "INFO clients")[0].split()
     assert run(fleet, f"LPUSH {C} x", f"BLPOP {D} {C} 0") == [1, [C.encode(), b"x"]]
+
+
+@pytest.mark.parametrize(
+    ("line", "served", "most_keys"),
+    [
+        (f"MULTI, SADD {B} x, LPUSH {A} 1, EXEC", 1, 4),
+        (f"MULTI, SADD {B} x, LPUSH {A} 1 2 3 4 5 6, EXEC", 6, 10),
+        (f"MULTI, SADD {B} x, LPUSH {{{A}}}7 1, EXEC", 0, 2),
+        (f"EVAL redis.call('LPUSH',KEYS[1],1);redis.call('INCR',KEYS[2]) 2 {A} {B}", 1, 25),
+        (f"EVAL redis.call('LPUSH',KEYS[1],1);redis.call('INCR','{C}') 2 {A} {B}", 1, 62),
+        (f"RENAME {D} {A}", 40, 61),
+    ],
+)
+def test_a_push_locks_the_keys_of_the_waiters_that_it_serves_and_few_others(line, served, most_keys):
+    fleet, own, locked = sharded_fleet(), [f"{{{A}}}{number}" for number in range(60)], set()
+    clients = block_together(fleet, [f"BRPOPLPUSH {A} {each} 0" for each in own])
+    run(fleet, f"LPUSH {D}" + " x" * 40, f"SCRIPT LOAD {line.split()[1]}" if line.startswith("EVAL") else "PING")
+    connect(fleet, 2).ask(*line.split(", "))
+    for _ in range(40):
+        fleet.tick_all()
+        locked.update(*[each.locked_keys().names() for each in shards(fleet)[0].keyspace.ledger.all_prepared()])
+    assert sum(bool(each.replies()) for each in clients) == served
+    assert {(0, each.encode()) for each in (A, *own[:served])} <= locked
+    assert len(locked) <= most_keys

@@ -190,6 +190,29 @@ def linked_keys(driver: Driver) -> None:
         expect((holder.result(), waiter.result()), ([1, 1], b"y"), "a waiter writes to a locked key")
 
 
+def linked_crowd(driver: Driver) -> None:
+    """A transaction locks only some keys of a crowd of moves. Nobody may come between it and the waiters it serves."""
+    random = driver.random
+    for _ in range(3):
+        source, second, *own = driver.keys(1, 2, *[1] * 14)
+        for each in own:
+            driver.send(1, ("BLMOVE", source, each, "LEFT", "RIGHT", 5))
+            driver.run(5)
+        failing, count = random.choice((0, 3)), random.choice((1, 2, 6))
+        for each in own[:failing]:
+            driver.call(1, "SET", each, "x")
+        last, following = own[failing + count - 1 :][:2]
+        for held, racing, destination in ((source, *"x" * count), last, last), ((following, "x"), source, following):
+            holder = driver.send(COORDINATOR, *in_multi([("RPUSH", *held), ("INCR", second)]))
+            with driver.holding(PREPARED):
+                push = driver.send(1, ("RPUSH", racing, "y"))
+                driver.run(30)
+            holder.wait()
+            push.wait()
+            expect(driver.call(1, "LRANGE", destination, 0, -1), [b"x", b"y"], "a write overtakes a prepared one")
+        driver.call(1, "RPUSH", source, *own)
+
+
 def promised_waiter(driver: Driver) -> None:
     """A prepared transaction counts on serving a waiter, which then times out or loses its leader."""
     for fails_over in False, True:

@@ -65,6 +65,12 @@ class KeyLock(msgspec.Struct, eq=False):
     """See `Turn.feeds_waiter`."""
     is_read_only: bool = False
     """Whether its commands change no data."""
+    max_added: int | None = None
+    """How many elements the transaction expects to add to lists and sorted sets, at most."""
+    is_limited: bool = False
+    """Whether it lacks the keys of the blocked commands that further elements or keys would concern."""
+    written: set[DbKey] | None = None
+    """Its exclusive keys without those of blocked commands."""
     extends: KeyLock | None = None
     """The lock to which the keys are added."""
     denied: set[DbKey] = set()
@@ -434,7 +440,9 @@ class LockTable:
     def _complete(self, request: KeyLock) -> None:
         """Add the keys that the shard's state makes necessary."""
         keys = request.keys
-        self.waiter_keys.add_linked(keys)
+        if self._shard.keyspace.waiters.by_token:
+            request.written = {*keys.writes} if request.written is None else request.written
+            request.is_limited = self.waiter_keys.add_linked(keys, request.written, request.max_added)
         if request.extends is not None or INDEXES in keys.reads or INDEXES in keys.writes:
             self._add_prefixes(request)
         if keys.reads and not request.is_shared:  # nobody may see a key expire that the transaction finds alive

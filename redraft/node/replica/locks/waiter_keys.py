@@ -8,23 +8,27 @@ moment that it has data until that command has run.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sized
 from itertools import product
 from typing import NamedTuple
 
 from redraft.commands.blocking_calls import parse_blocking
 from redraft.commands.lock_keys import keys_of
-from redraft.commands.reservations import MAX_WOKEN
 from redraft.commands.table import CommandTable
 from redraft.keyspace.cold.marker import Cold
-from redraft.keyspace.key_set import ONLY_POPS, KeySet
+from redraft.keyspace.key_set import KeySet
 from redraft.keyspace.waiters import DbKey, ListEnd, Waiter, Waiters
 from redraft.node.replica.locks.linked_keys import Group, LinkedKeys, count_down
 from redraft.shard.shard import Shard
+from redraft.values import codec
+from redraft.values.list import List
+from redraft.values.sorted_set import SortedSet
 from redraft.values.stream import Stream
+from redraft.values.value import AnyValue
 
 MAX_EXAMINED_KEYS = 16
 """A follower assumes that among more awaited keys than this, one has data."""
+MAX_SMALL_COMPONENT = 8
+"""So many linked keys are always locked whole."""
 
 
 def source_keys(waiter: Waiter) -> set[DbKey]:
@@ -37,6 +41,7 @@ class _Usage(NamedTuple):
 
     group: Group
     """All of them. It is marked if the waiter is a consuming placeholder."""
+    sources: frozenset[DbKey] = frozenset()
     targets: frozenset[DbKey] = frozenset()
     ends: frozenset[ListEnd] = frozenset()
 
@@ -56,9 +61,8 @@ class WaiterKeys:
         self._waiters = waiters
         self._usages: dict[int, _Usage] = {}
         self._links = LinkedKeys()
-        self._target_counts: Counter[DbKey] = Counter()
-        self._targets: set[DbKey] = set()
-        """The keys that a waiter may change when it is served from another."""
+        self._targets: dict[DbKey, Counter[DbKey]] = {}
+        """The keys that a waiter may change when it is served from another, each with those sources."""
         self._end_counts: Counter[ListEnd] = Counter()
         self.popped_ends: set[ListEnd] = set()
         """Where a push would change what a cross-shard waiter gets, as of the last call of `awaited`."""
@@ -82,39 +86,69 @@ class WaiterKeys:
         """Whether any of these keys is one of the others, or linked to one."""
         return bool(others) and (keys.uses(others) or keys.uses(self.linked(others, keys)))
 
-    def add_linked(self, keys: KeySet) -> None:
-        """Add the keys that are linked to these. A pop does not change its other sources, which are empty."""
-        if not self._shard.keyspace.waiters.by_token:
-            return
-        if ONLY_POPS in keys.reads and (sources := self._sources_of_next(keys.writes)) is not None:
-            keys.reads |= sources - keys.writes
-            return
+    def add_linked(self, keys: KeySet, written: set[DbKey], max_added: int | None) -> bool:
+        """Add the keys that are linked to these. A pop does not change its other sources, which are empty.
+
+        Returns True if it has added only the part of a crowd's keys that a transaction needs which adds no more than
+        `max_added` elements to the `written` lists and sorted sets, and uses no further key.
+        """
+        self._refresh()
+        size = max(map(len, self._links.components(names := keys.names())), default=0)
+        is_limited = size > MAX_SMALL_COMPONENT and not keys.has_prefixes
+        if (
+            is_limited
+            and max_added is not None
+            and (needed := self._maybe_needed(names, written, max_added)) is not None
+        ):
+            keys.update(needed.without(keys))
+            return True
         keys.reads = self.linked(keys.reads)
         if (linked := self.linked(keys.writes)) is not keys.writes:
-            keys.writes |= linked & self._targets
+            keys.writes |= self._targets.keys() & linked
             keys.reads |= linked - keys.writes
+        return False
 
-    def _sources_of_next(self, popped: set[DbKey]) -> set[DbKey] | None:
-        """The keys of the waiters that may get the elements which these keys have now. None if they are many, or a
-        move or a consumer group is involved: all linked keys are then needed."""
-        self._refresh()
-        keyspace, found = self._shard.keyspace, {*popped}
-        for db_key in keyspace.waiters.by_key.keys() & self._with_data(popped):
-            for lane, places in keyspace.waiters.by_key[db_key].items():
-                if lane.are_placeholders or lane.type_name == Stream.type_name:
+    def _maybe_needed(self, names: set[DbKey], written: set[DbKey], max_added: int) -> KeySet | None:
+        """The keys of the waiters that a transaction may serve, and the sources of the moves to its keys. None if a
+        waiter reads streams or may serve another, or if all linked keys are quicker to list."""
+        by_key, needed = self._shard.keyspace.waiters.by_key, KeySet()
+        values = [*map(self._peek, queues := by_key.keys() & written)]
+        if any(isinstance(each, Cold) for each in values):
+            return None
+        supply = max_added + sum([len(each) for each in values if isinstance(each, List | SortedSet)])
+        for db_key in queues:
+            (component,) = self._links.components([db_key])
+            for lane, places in by_key[db_key].items() if len(component) > 1 else ():
+                if lane.are_placeholders or (lane.after is not None and not max_added):
                     continue
-                database = keyspace.databases[db_key[0]]
-                if isinstance(database.stored(db_key[1]), Cold) or not isinstance(
-                    value := database.peek(db_key[1]), Sized
-                ):
+                if lane.type_name == Stream.type_name:
                     return None
-                if (count := min(len(value), len(places))) > MAX_WOKEN:
-                    return None
-                for _, _, waiter in places[:count]:
-                    if parse_blocking(waiter.argv).has_destination:
+                left = supply
+                for position, (_, _, waiter) in enumerate(places):
+                    if not left:
+                        break
+                    usage = self._usages[waiter.token]
+                    if position >= len(component):
                         return None
-                    found |= source_keys(waiter)
-        return found if found.isdisjoint(self._targets) else None
+                    needed.update(KeySet({*usage.sources}, {*usage.targets}))
+                    others = usage.group.keys - {db_key}
+                    rotates = not others and parse_blocking(waiter.argv).has_destination
+                    may_change = max_added and not written.isdisjoint(others)
+                    if not (rotates or may_change) and self._have_type(others, waiter.type_name):
+                        left -= 1  # otherwise it may leave its element to the next
+        sources = set[DbKey]().union(*map(self._targets.__getitem__, self._targets.keys() & (names | needed.names())))
+        if by_key.keys() & needed.writes or self._targets.keys() & sources:
+            return None
+        return KeySet((needed.reads | sources) - needed.writes, needed.writes)
+
+    def _peek(self, db_key: DbKey) -> AnyValue | Cold | None:
+        if (database := self._shard.keyspace.databases.get(db_key[0])) is None:
+            return None
+        return stored if isinstance(stored := database.stored(db_key[1]), Cold) else database.peek(db_key[1])
+
+    def _have_type(self, keys: frozenset[DbKey], type_name: bytes) -> bool:
+        values = [each for each in map(self._peek, keys) if each is not None]
+        return all(not isinstance(each, Cold) and codec.type_name(each) == type_name for each in values)
 
     def may_change(self, key: DbKey) -> bool:
         """Whether serving a waiter may change a key."""
@@ -178,7 +212,7 @@ class WaiterKeys:
         sources = frozenset(source_keys(waiter))
         if not waiter.node:
             keys = frozenset(keys_of([(self._table.lookup_logged(waiter.argv), waiter.argv, waiter.database)]).names())
-            return _Usage(Group(keys, False), keys if waiter.needs_key else keys - sources)
+            return _Usage(Group(keys, False), sources, keys if waiter.needs_key else keys - sources)
         if not (call := parse_blocking(waiter.argv)).consumes:
             return _Usage(Group(sources, False))
         ends = frozenset(product(sources, (True, False) if call.demand > 1 else [call.pops_left]))
@@ -187,15 +221,17 @@ class WaiterKeys:
     def _add(self, token: int, usage: _Usage) -> None:
         self._usages[token] = usage
         self._links.add(usage.group)
-        if usage.targets:
-            self._target_counts.update(usage.targets)
-            self._targets |= usage.targets
+        for target in usage.targets:
+            self._targets.setdefault(target, Counter()).update(usage.sources)
         if usage.ends:
             self._end_counts.update(usage.ends)
             self.popped_ends |= usage.ends
 
     def _remove(self, usage: _Usage) -> None:
         self._links.remove(usage.group)
-        targets, ends = count_down(self._target_counts, usage.targets), count_down(self._end_counts, usage.ends)
-        self._targets -= targets
-        self.popped_ends -= ends
+        for target in usage.targets:
+            count_down(self._targets[target], usage.sources)
+            if not self._targets[target]:
+                del self._targets[target]
+        unused = count_down(self._end_counts, usage.ends)
+        self.popped_ends -= unused

@@ -14,7 +14,7 @@ from redraft.commands.placeholders import IS_FIRST, IS_LAST, IS_PRESENT, removal
 from redraft.error_codes import UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.ids import NodeId
-from redraft.keyspace.key_set import ONLY_POPS, KeySet
+from redraft.keyspace.key_set import KeySet
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.timers import Timer
 from redraft.node.sessions.pause import changes_data
@@ -73,8 +73,9 @@ class TryOperation(Operation):
         self._on_end = on_end
         self._expected, group.supply = min(group.supply, MAX_WAITS), 0
         moves = islice(group.waits, self._expected or 1) if group.call.has_destination else ()
-        self._destinations = {wait.call.destination for wait in moves}
+        self._destinations = {wait: wait.call.destination for wait in moves}
         """Those that it locks. They are fixed here, since `plan` may be called again while the locks are held."""
+        self.max_added, self.may_add_more = len(self._destinations), False
         self.must_divide = False
         """Whether a refusal may concern only some of the destinations."""
         self.timer: Timer | None = None
@@ -103,15 +104,13 @@ class TryOperation(Operation):
 
     def plan(self, slot_map: SlotMap) -> None:
         group = self.group
-        keys = () if self._is_void() else (*group.call.keys, *self._destinations)
+        keys = () if self._is_void() else (*group.call.keys, *self._destinations.values())
         self.shards = {slot_map.owners[key_slot(key)] for key in keys}
         self.keys = KeySet(writes={(group.database, key) for key in keys})  # it changes their waiters
-        if self.shards and not group.call.has_destination:
-            self.keys.reads.add(ONLY_POPS)
 
     @property
     def kind(self) -> Hashable:
-        # A push in the same batch would not know of its placeholder, and contradict `ONLY_POPS`.
+        # A push in the same batch would not know of its placeholder.
         return super().kind, TryOperation, self.group.call.has_destination
 
     def _is_void(self) -> bool:
@@ -180,7 +179,7 @@ class TryOperation(Operation):
 
     def _move(self, calls: Execution, wait: Wait) -> Reply:
         """Returns None if it needs a destination that is not locked. An empty source needs none."""
-        (source,), is_locked = wait.call.keys, wait.call.destination in self._destinations
+        (source,), is_locked = wait.call.keys, wait in self._destinations
         if not (is_locked and self._expected):
             length = calls.call(calls.shard_of(source), self.group.database, [b"LLEN", source], is_counted=False)
             if length == 0 or isinstance(length, CommandError):

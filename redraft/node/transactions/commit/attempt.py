@@ -12,6 +12,7 @@ from typing import NoReturn
 from msgspec import structs
 
 from redraft.commands.command import Command, Kind
+from redraft.commands.lock_keys import ANY_NUMBER, most_added
 from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
 from redraft.keyspace.reply_cache import Record, RequestId
@@ -48,6 +49,7 @@ from redraft.node.transport.transaction_messages import (
     Vote,
     Waiting,
 )
+from redraft.shard.cold_keys import command_of
 
 MAX_BATCH_WEIGHT = 4000
 """No more operations start together at this weight: a few time slices of work, or 4 MB."""
@@ -155,7 +157,8 @@ class Attempt:
     def is_stuck(self) -> bool:
         """Whether it is not expected to end soon."""
         is_queued = self.is_pool and not self.locks.has_all  # behind the pools of other nodes
-        return (self._env.messenger.is_late(self._ticks) and not is_queued) or self.locks.is_blocked
+        is_late = self._env.messenger.is_late(self._ticks) and not is_queued
+        return is_late or (self.locks.is_blocked and not self.locks.is_briefly_reserved)
 
     @property
     def is_competing(self) -> bool:
@@ -224,6 +227,8 @@ class Attempt:
             self._yield_to_waiters()
             execution = yield from self._speculation.run(self.operations)
             partition = self._partition = Partition(self.operations, execution.reply_limit)
+            if self.locks.is_limited:
+                self._check_limit(execution, partition)
             self._submit(execution, partition)
             if self.ballot is None:
                 yield from self._wait(self._is_done)
@@ -311,7 +316,7 @@ class Attempt:
 
     def _on_waiting(self, report: Waiting) -> None:
         """Raise RestartError if some operations need not wait, or must not."""
-        if (shard := shard_index_of(report.group)) in self.locks.grants:
+        if (shard := shard_index_of(report.group)) in self.locks.grants or self.locks.is_briefly_reserved:
             return
         blocked = self.locks.blocked_shards()
         situation = report, blocked, [*map(self._env.availability.placement_of, self.locks.shards)]
@@ -376,6 +381,20 @@ class Attempt:
         for operation in changed:
             operation.plan(self._env.slot_map)
         return bool(changed)
+
+    def _check_limit(self, execution: Execution, partition: Partition) -> None:
+        """Raise RestartError if the batch may serve blocked commands whose keys it has not locked."""
+        if not (unsure := [each for each in self.operations if each.may_add_more]):
+            return
+        added = ANY_NUMBER if self.locks.is_extended else 0
+        for shard, grant in self.locks.grants.items():
+            sections = execution.effects.get(shard, []) + partition.sections.get(shard, []) if grant.is_limited else ()
+            calls = [(command_of(self._env.node.table, argv), argv) for each in sections for argv in each.commands]
+            added = max(added, sum([most_added(command, argv) for command, argv in calls if command is not None]))
+        if added > self.locks.max_added:
+            for each in unsure:
+                each.max_added += ANY_NUMBER if added >= ANY_NUMBER else added // len(unsure) + 1
+            raise RestartError
 
     def _refuse(self, errors: dict[int, str], only: Callable[[Command], bool]) -> None:
         for operation in self.operations:

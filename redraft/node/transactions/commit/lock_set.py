@@ -14,6 +14,7 @@ from collections.abc import Iterable
 import msgspec
 from msgspec import structs
 
+from redraft.commands.lock_keys import ANY_NUMBER
 from redraft.ids import FIRST_SHARD_GROUP, NO_NODE, GroupId, NodeId
 from redraft.keyspace.key_set import KeySet, whole_shard
 from redraft.keyspace.waiters import DbKey
@@ -32,6 +33,8 @@ from redraft.node.transport.transaction_messages import (
     Starved,
     Waiting,
 )
+
+RESERVED_TICKS = 2
 
 
 class Claim(msgspec.Struct):
@@ -68,7 +71,11 @@ class LockSet:
         self._watched = [each.watched for each in operations if each.watched]
         self.keys = KeySet()
         """The keys that it has or waits for. Names that belong to no slot are locked in each of its shards."""
+        self.max_added = 0
+        self.is_limited = self.is_extended = False
+        """Whether any grant was `Granted.is_limited`, and whether `extend` was called."""
         for operation in operations:
+            self.max_added += operation.max_added + operation.may_add_more * operation.weight
             self.keys.update(operation.keys)
             self._is_read_only &= operation.is_read_only or operation.declares_no_writes
             self._is_speculative |= operation.is_speculative
@@ -96,6 +103,7 @@ class LockSet:
     def extend(self, keys: KeySet, shards: set[int], *, keeps_time: bool) -> None:
         """Request those of these keys that are free. Waiting for the others could deadlock."""
         added = set[DbKey]() if self.grants.keys() <= shards else keys.without(self.keys).names()
+        self.is_extended = True
         self._incomplete = {name for name in added if name[0] < 0}
         keys.update(KeySet(*({name for name in names if name[0] < 0} for names in (self.keys.reads, self.keys.writes))))
         self.extending = keys_by_shard(self._env.slot_map, keys, sorted(shards))
@@ -118,6 +126,7 @@ class LockSet:
             keys if self._locks_keys else None, self._transaction_id, self._serves_waiter,
             may_wait=shard not in self.extending, extends=extends, keeps_time=keeps_time,
             feeds_waiter=self._feeds_waiter, watch_records=watchers, has_priority=self._has_priority,
+            max_added=None if self.is_extended or self.max_added >= ANY_NUMBER else self.max_added,
         )  # fmt: skip
         self._messenger.send(claim.leader, lock)
 
@@ -164,6 +173,11 @@ class LockSet:
     def is_blocked(self) -> bool:
         """Whether it waits for a lock that may not be granted soon."""
         return len(self.grants) < len(self._wanted) and any(map(self._is_blocked, self.claims.values()))
+
+    @property
+    def is_briefly_reserved(self) -> bool:
+        """Whether it is new, and blocked by nothing but reserved keys. Those are usually free after one commit."""
+        return self._has_met_reservation and self.ticks < RESERVED_TICKS and self._lacks_only_reserved_keys()
 
     def blocked_shards(self) -> list[int]:
         """The shards of those locks."""
@@ -216,6 +230,7 @@ class LockSet:
                 self._on_extended(shard, message)
             else:
                 self.grants[shard] = message
+                self.is_limited |= message.is_limited
         elif isinstance(message, Contended):
             claim.is_contended = True
             if message.preempts:

@@ -96,6 +96,7 @@ class Branches:
             request.may_wait,
             request.feeds_waiter,
             request.is_read_only,
+            request.max_added,
         )
         if INDEXES in lock.keys.reads or INDEXES in lock.keys.writes:
             self._node.routing_needed.emit()  # only then do scripts check the locks of keys that they do not declare
@@ -191,6 +192,7 @@ class Branches:
             granted.denied,
             awaited,
             self._locks.waiter_keys.popped_ends.intersection(product(awaited, (True, False))),
+            granted.is_limited,
         )
         self._messenger.send(branch.sender, grant)
 
