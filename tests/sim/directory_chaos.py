@@ -81,8 +81,8 @@ class DirectoryChaos:
 
     @staticmethod
     def _is_whole(machine: Machine | None) -> bool:
-        """Whether a machine is running and has lost no state."""
-        if machine is None or not machine.running:
+        """Whether a machine is running and healthy, and has lost no state."""
+        if machine is None or not machine.running or machine.is_sick:
             return False
         bootstraps = machine.disk.identity is None or machine.disk.identity.founding
         return not (bootstraps or machine.is_rejected or machine.is_amnesiac() or machine.lost)
