@@ -30,6 +30,7 @@ _POPS = {
     "zpopmin", "zpopmax", "zmpop", "bzpopmin", "bzpopmax", "bzmpop",
 }  # fmt: skip
 _MOVES = {"lmove", "blmove", "rpoplpush", "brpoplpush"}
+_ADD_NOTHING = {*_POPS, "del", "unlink", "redraft|receipt", "redraft|script", "redraft|pin-script"}
 _OTHER_TYPES = {"string", "bitmap", "hyperloglog", "hash", "set", "stream", "json", "scripting"}
 ANY_NUMBER = 1 << 40
 
@@ -76,11 +77,11 @@ def fed_by_run(command: Command, argvs: list[list[bytes]], database: int, writte
 
 def most_added(command: Command, argv: list[bytes]) -> int:
     """An upper limit on the elements that a logged call adds to lists and sorted sets."""
-    if command.kind is not _WRITE or command.name in _POPS or command.group in _OTHER_TYPES:
+    if command.kind is not _WRITE or command.name in _ADD_NOTHING or command.group in _OTHER_TYPES:
         return 0
     if command.name in _MOVES:
         return 1
-    if command.name in ("del", "unlink") or (command.uses_first_key_only and not command.name.startswith("restore")):
+    if command.uses_first_key_only and not command.name.startswith("restore"):
         return len(argv) - 2
     return ANY_NUMBER
 

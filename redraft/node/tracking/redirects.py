@@ -57,6 +57,8 @@ class RedirectTargets:
         self._clock = node.clock
         self._registry = node.registry
         self._leases: dict[tuple[NodeId, int | Pair], _GrantedLease] = {}
+        self._shared: dict[tuple[NodeId, int], _GrantedLease] = {}
+        """Those that are not for one pair. A peer has few."""
         self._timer_runs = False
         node.network.queries.serve(EXISTS, lambda _, target: self.find(target) is not None)
         node.network.queries.serve(RENEW, lambda sender, message: self._renew(sender, *message))
@@ -84,7 +86,7 @@ class RedirectTargets:
             self.send(target, None)
 
     def _on_closed(self, session: Session) -> None:
-        for lease in self._leases.values():
+        for lease in self._shared.values():
             if session.id in lease.clients:
                 lease.missing.add(session.id)
 
@@ -92,6 +94,8 @@ class RedirectTargets:
         for pair in added:
             self._leases.pop((sender, pair), None)  # after an upgrade, it must not expire
         lease = self._leases.setdefault((sender, name), _GrantedLease())
+        if isinstance(name, int):
+            self._shared[sender, name] = lease
         lease.until_ns = self._clock.monotonic_ns() + LEASE_NS
         for client, target in added:
             lease.clients.setdefault(target, set()).add(client)
@@ -106,7 +110,8 @@ class RedirectTargets:
 
     def _release(self, sender: NodeId, pair: Pair) -> None:
         client, target = pair
-        for (node, _), lease in self._leases.items():
+        self._leases.pop((sender, pair), None)
+        for (node, _), lease in self._shared.items():
             if node == sender and target in lease.clients:
                 lease.clients[target].discard(client)
                 if not lease.clients[target]:
@@ -117,6 +122,7 @@ class RedirectTargets:
         now_ns = self._clock.monotonic_ns()
         self._invalidate([lease for lease in self._leases.values() if lease.until_ns <= now_ns])
         self._leases = {name: lease for name, lease in self._leases.items() if lease.until_ns > now_ns}
+        self._shared = {name: lease for name, lease in self._shared.items() if name in self._leases}
         self._timer_runs = bool(self._leases)
         if self._timer_runs:
             self._registry.timers.at(min(each.until_ns for each in self._leases.values()), self._expire)

@@ -543,6 +543,18 @@ def test_an_unavailable_destination_fails_only_its_own_move():
     assert [reply for each in others for reply in each.replies()] == [b"3"]
 
 
+@pytest.mark.parametrize("blocks_first", [True, False])
+def test_a_destination_in_doubt_delays_only_its_own_move(blocks_first):
+    fleet, lines = sharded_fleet("one node"), [f"BRPOPLPUSH {A} {each} 0" for each in (B, B2, D)]
+    clients = block_together(fleet, lines if blocks_first else [])
+    with prepared(fleet, "MULTI", f"RPUSH {B} x", f"SET {C} 1", "EXEC"):
+        clients = clients or block_together(fleet, lines)
+        run(fleet, f"LPUSH {A} 1 2 3")
+        fleet.pass_time(2500)
+        assert [len(each.replies()) for each in clients] == [0, 1, 1]
+    assert clients[0].replies() == [b"3"]
+
+
 def test_consumers_that_share_placeholders_are_each_created_and_served(fleet):
     run(fleet, *GROUPS.split("; "))
     clients = block_together(fleet, [READ_GROUP.replace("g c ", f"g c{each} ") for each in range(70)])

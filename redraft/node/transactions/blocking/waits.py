@@ -40,6 +40,7 @@ from redraft.node.transactions.operation import Operation
 from redraft.node.transport.transaction_messages import TransactionMessage, Wake, Withdraw
 from redraft.resp.encoder import encode
 from redraft.resp.reply import NIL_ARRAY
+from redraft.slots import key_slot
 
 TRIES_PER_TICK = 32
 OVERDUE_TIMEOUTS = 2
@@ -184,10 +185,12 @@ class CrossShardWaits:
         group, operation.timer = operation.group, None
         self._admission.release(operation)
         if group.call.has_destination and group.signature is not None:
-            if all(map(self._is_available, operation.shards)):
-                self._set_timer(operation)
-            else:
+            source = self._node.slot_map.owners[key_slot(group.call.keys[0])]
+            is_locked = isinstance(operation.obstacles, tuple) and operation.obstacles[0] != source
+            if self._is_available(source) and (is_locked or not all(map(self._is_available, operation.shards))):
                 self._divide(group)
+            else:
+                self._set_timer(operation)
 
     def _divide(self, group: WaitGroup) -> None:
         """Give each wait its own group, unless its move may be committing."""
