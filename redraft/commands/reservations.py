@@ -68,10 +68,10 @@ class QueueScan:
         if None in self._stopped and not waiter.needs_key:
             return Action.SKIP
         proceed = Action.WAKE if waiter.node else Action.RETRY
-        value = value_of_type(self._context, self._key, waiter.type_name)
+        call = parse_blocking(waiter.argv)
+        value = value_of_type(self._context, self._key, waiter.type_name, call.group)
         if value is None:
             return proceed if waiter.needs_key else Action.SKIP
-        call = parse_blocking(waiter.argv)
         if isinstance(value, Stream):
             if call.group is None:
                 after = _id_for(call, self._key)
@@ -112,7 +112,7 @@ def _rivals(context: Context, key: bytes, call: BlockingCall) -> Iterator[Waiter
     only the ones that can get something."""
     waiters, db_key = context.keyspace.waiters, (context.database, key)
     lanes = [lane for lane in waiters.by_group.get((db_key, call.group), ()) if lane.type_name == call.type_name]
-    value = None if call.claim_ms is None else value_of_type(context, key, call.type_name)
+    value = None if call.claim_ms is None else value_of_type(context, key, call.type_name, call.group)
     if isinstance(value, Stream) and call.group in value.groups:
         lanes = [lane for lane in lanes if _can_supply(context, value, call._replace(claim_ms=lane.claim_ms), 0)]
     return waiters.from_first_placeholder(db_key, lanes)
@@ -129,7 +129,7 @@ def must_queue(context: Context, key: bytes, argv: list[bytes]) -> bool:
 def is_reserved(context: Context, key: bytes, call: BlockingCall, token: int, began_ms: int) -> bool:
     """Whether a consuming call must leave a key to the waiters ahead of it. `began_ms` is 0 for a new call."""
     has_placeholders = (context.database, key) in context.keyspace.waiters.placeholder_counts
-    if not has_placeholders or (value := value_of_type(context, key, call.type_name)) is None:
+    if not has_placeholders or (value := value_of_type(context, key, call.type_name, call.group)) is None:
         return False
     if isinstance(value, Stream) and (call.group not in value.groups or _id_for(call, key) != b">"):
         return False
@@ -145,10 +145,12 @@ def is_reserved(context: Context, key: bytes, call: BlockingCall, token: int, be
     return False
 
 
-def value_of_type(context: Context, key: bytes, type_name: bytes) -> AnyValue | None:
-    """A key's value; None if it is missing, lost or has another type."""
+def value_of_type(context: Context, key: bytes, type_name: bytes, group: bytes | None = None) -> AnyValue | None:
+    """A key's value; None if it is missing, lost or has another type. Also reads a stream's `group` if it is cold."""
     try:
         value = context.get(key)
+        if group is not None and isinstance(value, Stream):
+            value.groups.get(group)
     except ColdReadError:
         return None
     return value if value is not None and codec.type_name(value) == type_name else None
