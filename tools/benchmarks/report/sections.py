@@ -59,6 +59,7 @@ SECTIONS = {
         1, tables.flushes, ["bench flushes --keys=1000000 --seconds=30 --interval=2"], "--keys=2000 --seconds=0.3"
     ),
     "clients": Section(3.5, tables.clients, ["bench clients"], "--clients=1,10 --seconds=0.05", tables.plot_clients),
+    "workers": Section(3.5, tables.workers, ["bench workers"], "--workers=5 --producers=2 --seconds=0.2 --rounds=1"),
     "scaling": Section(
         1.5, tables.scaling, ["scale-out --nodes=3,6,12,24"], "--nodes=3,6 --seconds=0.3", tables.plot_scaling
     ),
@@ -97,6 +98,7 @@ SECTIONS = {
         ["bench large-values --elements=500000 --only=stream,hash,zset"],
         "--elements=2000 --only=zset",
     ),
+    "heavy": Section(25, tables.heavy, ["bench heavy --members=1000000"], "--members=2000 --seconds=0.01 --only=h"),
     "search": Section(
         2,
         tables.search,

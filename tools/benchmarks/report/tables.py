@@ -144,6 +144,14 @@ def plot_clients(path: Path, found: list[Json]) -> str:
     return "Throughput and p99 latency against the number of clients"
 
 
+def workers(found: list[Json]) -> str:
+    rates: dict[str, list[float]] = {}
+    for row in found:
+        rates.setdefault(row["pattern"], []).append(row["per_second"])
+    rows = [[pattern, one, eight, one and eight / one] for pattern, (one, eight) in rates.items()]
+    return _table(["Jobs/s", "1 shard", "8 shards", "Ratio"], rows)
+
+
 def _scale_results(printed: str) -> list[scale_out.Result]:
     """Read the table that tools/scale-out prints."""
     results = []
