@@ -39,7 +39,7 @@ class Overlay(MutableMapping[Key, Item]):
         return reversed([*self])
 
     def _is_in_place(self, key: Key) -> bool:
-        return key in self._base and key not in self._removed
+        return key not in self._added and key not in self._removed and key in self._base  # which may read a page
 
     def __getitem__(self, key: Key) -> Item:
         return self._replaced.get(key, self._base[key]) if self._is_in_place(key) else self._added[key]
@@ -52,6 +52,10 @@ class Overlay(MutableMapping[Key, Item]):
             self._removed.add(key)
         else:
             del self._added[key]
+
+    def is_assigned(self, key: Key) -> bool:
+        """Whether a key exists with an item that was set here. This does not read the base."""
+        return key in self._added or (key in self._replaced and key not in self._removed)
 
     def move_to_end(self, key: Key) -> None:
         """As in an `OrderedDict`."""

@@ -90,6 +90,7 @@ def test_a_rollback_leaves_no_trace(kind: str, paged_value_bytes: int, seed: int
         "JSON.GET k", "JSON.GET k INDENT _ $.o", "JSON.GET k $..*", "JSON.GET k $[?(@==$.same)]", "JSON.OBJLEN k .o",
         "JSON.OBJKEYS k $.o", "JSON.STRLEN k .o", "JSON.RESP k", "JSON.CLEAR k $.o", "JSON.SET k $.o.m1 7", "DUMP k",
         'JSON.MERGE k $ {"o":{"m0":null,"m1":2}}', "JSON.ARRLEN k .o", "JSON.DEL k $.o", "COPY k other",
+        "JSON.GET k $[?length(@)==8]",
     ],
 )  # fmt: skip
 def test_speculation_sees_objects_without_their_removed_members(line: str) -> None:

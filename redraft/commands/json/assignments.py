@@ -126,7 +126,7 @@ def mset(context: Context, argv: list[bytes]) -> Reply:
 
 def _merged(target: Json, patch: Json, location: Location, max_depth: int) -> Iterator[Edit]:
     """The edits of a merge patch (RFC 7396)."""
-    if type(patch) not in OBJECTS or type(target) not in OBJECTS:
+    if type(patch) is not dict or type(target) not in OBJECTS:
         yield Put(location, Parsed(encode(_without_nulls(patch)), max_depth))
         return
     for name, value in patch.items():
@@ -137,7 +137,7 @@ def _merged(target: Json, patch: Json, location: Location, max_depth: int) -> It
 
 
 def _without_nulls(patch: Json) -> Json:
-    if type(patch) not in OBJECTS:
+    if type(patch) is not dict:
         return patch
     return {name: _without_nulls(value) for name, value in patch.items() if value is not None}
 

@@ -15,7 +15,7 @@ import msgspec
 from redraft.common.text_parser import TextError, TextParser
 from redraft.errors import CommandError
 from redraft.values.json.path import NOTHING, Path, Segment, Term, Walk, compare, matches_pattern, select
-from redraft.values.json.text import Json, decode
+from redraft.values.json.text import CONTAINERS, Json, decode
 
 MAX_PATH_BYTES, MAX_TOKENS = 16_384, 1024
 ROOTS = frozenset({b"$", b"."})
@@ -76,7 +76,7 @@ class _Call(NamedTuple):
             return matches_pattern(walk, *values, is_whole=self.name == "match")
         if self.name == "value":
             return values[0]
-        return len(values[0]) if type(values[0]) in (str, list, dict) else NOTHING
+        return len(values[0]) if type(values[0]) in (str, *CONTAINERS) else NOTHING
 
 
 _TESTS = ("match", "search")

@@ -14,6 +14,7 @@ from collections.abc import Iterator, MutableMapping
 from typing import Any, Self, cast
 
 from redraft.values.group_table import GroupTable, Totals
+from redraft.values.overlay import Overlay
 from redraft.values.paged.pending import PagedGroup
 from redraft.values.paged.tables import sized, table_of
 from redraft.values.pages.kinds import SORTED_STRINGS
@@ -105,7 +106,9 @@ class PagedGroupTable(GroupTable):
         return self._rows.tree
 
     def in_header(self) -> dict[bytes, Group]:
-        return {name: self[name] for name in (*self._rows.held, *(self._own or ())) if name in self}
+        """It reads no page, since the report of an unreadable one needs it."""
+        own = filter(self._groups.is_assigned, self._own or ()) if isinstance(self._groups, Overlay) else ()
+        return {name: self[name] for name in (*self._rows.held, *own) if name in self}
 
     def changing(self, name: bytes) -> Group:
         group = self._groups[name] = super().changing(name)

@@ -41,6 +41,8 @@ SKIPPED_ENTRIES = 256
 """A trim that may delete more entries than this finds its last node through the tree."""
 PLAIN_STRING_BYTES = 32
 """The memory that each further name or value adds to a decoded entry. In a page it can take a single byte."""
+ROWS_PER_PAGE = 16
+"""A larger group gets its own trees instead of a row, because a row is decoded whole and then stays in memory."""
 
 
 def _needs_pages(size_bytes: int, max_bytes: int, *, is_paged: bool) -> bool:
@@ -209,7 +211,7 @@ class PagedStream(Paged, Stream):
         page_bytes = self._tree.store.cache.page_bytes
         if isinstance(self.groups, PagedGroupTable):
             size_bytes = max(BYTES_PER_CONSUMER * len(group.seen_ms), BYTES_PER_PENDING * len(group))
-            if not _needs_pages(size_bytes, page_bytes, is_paged=isinstance(group, PagedGroup)):
+            if not _needs_pages(size_bytes, page_bytes // ROWS_PER_PAGE, is_paged=isinstance(group, PagedGroup)):
                 return Group
         max_bytes = min(page_bytes, max(MIN_GROUP_BYTES, FULL_GROUPS * page_bytes // len(self.groups)))
         if _needs_pages(BYTES_PER_CONSUMER * len(group.seen_ms), max_bytes, is_paged=type(group) is CrowdedGroup):

@@ -13,6 +13,7 @@ from redraft.commands.dump_pieces import pieces_of
 from redraft.commands.slot_patches import patches_of
 from redraft.errors import CorruptDataError
 from redraft.keyspace import bulk
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.undo_log import KeyspaceUndoLog
 from redraft.levels import PAGED_GROUPS
 from redraft.rdb import encode
@@ -91,6 +92,34 @@ def test_a_snapshot_shares_them(kind: str) -> None:
         assert tracemalloc.get_traced_memory()[1] < 20_000
     finally:
         tracemalloc.stop()
+
+
+def test_listing_many_groups_loads_no_long_pending_list() -> None:
+    shell = new_shell()
+    for _ in range(100):
+        shell.run("XADD k * f v")
+    for group in range(40):
+        shell.run(f"XGROUP CREATE k {group} 0")
+        shell.run(f"XREADGROUP GROUP {group} c STREAMS k >")
+    shell.restart()
+    read_bytes = shell.image.read_bytes
+    assert len(shell.run("XINFO GROUPS k")) == 40
+    assert shell.image.read_bytes - read_bytes < 10 * PAGE_BYTES
+
+
+@pytest.mark.parametrize("lines", [["CREATE k new 0"], ["CREATE k new 0", "DESTROY k new"], ["DESTROY k 3"]])
+def test_a_page_of_groups_that_is_lost_during_speculation_is_reported(lines: list[str]) -> None:
+    shell = PagedShell(page_bytes=256)
+    for group in range(100):
+        shell.run(f"XGROUP CREATE k {group} 0 MKSTREAM")
+    shell.restart()
+    KeyspaceUndoLog(shell.keyspace)
+    for line in lines:
+        shell.run(f"XGROUP {line}")
+    shell.image.cache.pages.unload(NO_LIMIT)
+    shell.image.records = {}
+    with pytest.raises(ColdReadError):
+        shell.stored(b"k").groups[b"50"]
 
 
 def test_groups_are_paged_only_from_their_feature_level() -> None:
