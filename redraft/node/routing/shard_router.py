@@ -71,6 +71,7 @@ NOT_ATOMIC = "ERR '{name}' affects all shards and cannot be executed atomically 
 NULLS = (encode(None, 2), encode(None, 3))
 MAX_AT_ONCE = 1000
 """Maximum number of pipelined commands partitioned by shard at a time."""
+MANY_COMMANDS = 100
 FEW_COMMANDS = 16
 """A piece of input with fewer commands may be in one shard by chance, although the pipeline spans shards."""
 MULTI_SHARD = -1
@@ -137,7 +138,18 @@ class ShardRouter:
         if shard_index is None:
             self._route_spanning(session, commands, packed, permit)
         elif self._node.shards[shard_index].holds_lease or not self._batch_reads(session, commands, shard_index):
-            self._dispatch(shard_index, session, commands, packed, permit)
+            self._dispatch_located(shard_index, session, commands, packed, permit)
+
+    def _dispatch_located(
+        self, shard: int, session: Session, commands: list[list[bytes]], packed: bytes | None, permit: ReadPermit | None
+    ) -> None:
+        """Finding the shard of many calls may use up the time slice. They get another, or each slice would find it for
+        all of them again and dispatch only one."""
+        ends_ns = self._slices.ends_ns
+        if len(commands) > MANY_COMMANDS:
+            self._slices.begin()
+        self._dispatch(shard, session, commands, packed, permit)
+        self._slices.ends_ns = min(ends_ns, self._slices.ends_ns)
 
     def _read_ahead(self, session: Session, commands: list[list[bytes]]) -> list[list[bytes]]:
         """Extend commands with the session's unparsed input, up to the limits of one operation. Otherwise each piece of
@@ -220,7 +232,7 @@ class ShardRouter:
             else:
                 command = session.maybe_command(self._node.table, argv)
                 if command is not None and not STATE_DEPENDENT.isdisjoint(command.traits) and position > begin:
-                    self._dispatch(shard_index, session, commands[begin:position], None, permit)
+                    self._dispatch_located(shard_index, session, commands[begin:position], None, permit)
                     begin = position
                     if session.is_blocked():
                         break
@@ -230,7 +242,7 @@ class ShardRouter:
             if position == begin:
                 shard_index = found
             elif found != shard_index:
-                self._dispatch(shard_index, session, commands[begin:position], None, permit)
+                self._dispatch_located(shard_index, session, commands[begin:position], None, permit)
                 begin, shard_index = position, found
                 if session.is_blocked():
                     break
@@ -255,7 +267,7 @@ class ShardRouter:
         if session.is_blocked():
             session.defer(commands[begin:])
         elif begin < len(commands):
-            self._dispatch(shard_index, session, commands[begin:], None if begin else packed, permit)
+            self._dispatch_located(shard_index, session, commands[begin:], None if begin else packed, permit)
 
     def _refuse_outdated(self, proxy: Session, argv: list[bytes]) -> bool:
         """Refuse a proxy session's whole request so that its sender retries, and return True. If part of it has already

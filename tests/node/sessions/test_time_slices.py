@@ -7,7 +7,9 @@ from random import Random
 
 import pytest
 
+from redraft.node.routing.locator import ShardLocator
 from redraft.node.sessions.time_slices import PIECE_BYTES, SLOW_PIECE_BYTES, TIME_SLICE_NS
+from support.cross_shard import B, sharded_fleet
 from support.fleet import Fleet, say
 from support.tries import tries
 from support.world import Client, World
@@ -292,3 +294,18 @@ def test_a_pipeline_held_until_another_node_is_elected_is_fully_answered() -> No
     fleet.elect(1)
     fleet.settle()
     assert [str(reply)[:5] for reply in client.replies()] == ["MOVED"] * 300
+
+
+@pytest.mark.parametrize("line", [f"XGROUP CREATE {B} g{{}} 0 MKSTREAM", f"EVAL return(1) 1 {B} {{}}"])
+def test_a_pipeline_advances_although_finding_its_shard_takes_a_time_slice(line: str, monkeypatch) -> None:
+    fleet, only_shard, located = sharded_fleet("remote"), ShardLocator.only_shard, []
+
+    def slowly(locator, session, commands):
+        located.append(len(commands))
+        fleet[1].clock.ns += len(commands) * TIME_SLICE_NS // 200
+        return only_shard(locator, session, commands)
+
+    say(fleet, client := fleet[1].connect(), line.format("first"))
+    monkeypatch.setattr(ShardLocator, "only_shard", slowly)
+    assert len(say(fleet, client, *map(line.format, range(220)))) == 220
+    assert sum(located) < 3 * 220
