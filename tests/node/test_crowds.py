@@ -170,6 +170,8 @@ def test_waiters_for_keys_add_nothing_to_an_event(name, tags, sharing, entry):
             served.hang_up()
 
     crowd = Crowd(fleet, world, line)
+    for _ in range(10 if name == "BLMOVE" else 0):  # those that are served must alternate, since their costs differ
+        crowd.grow(1)
     assert_same_costs(fleet, crowd.grow, [crowd.idle, serve, *crowd.events()])
 
 
@@ -320,7 +322,8 @@ def test_arriving_together_within_and_across_shards_costs_the_same_for_each(name
                 fleet.settle()
         with counting() as counts:
             fleet.pass_time(2 * RAFT_TICK_MS)
-        assert len(world.node.shards[0].shard.keyspace.waiters) == size
+        waiters, groups = world.node.shards[0].shard.keyspace.waiters, world.node.transactions.waits._groups
+        assert sum(len(groups[each.token].waits) if each.node else 1 for each in waiters.in_order()) == size
         return counts["call"] / size
 
     assert cost_of_each(240) < 1.2 * cost_of_each(60)
