@@ -271,6 +271,7 @@ def _import_records(
     now_ms = -NEVER_MS if context.level >= OWNER_EXPIRY else context.now_ms  # a copy does not expire
     for number, key, record in zip(numbers, keys, records, strict=True):
         database = _database(context, number.removesuffix(CONTINUATION_SUFFIX).removesuffix(PATCH_SUFFIX))
+        database.footprint.pages.stream_level = context.level
         if number.endswith(PATCH_SUFFIX):
             deadline_ms = apply_patch(context, database, key, record, offset_ms)
             database.set_deadline(key, None if deadline_ms is None else min(deadline_ms + offset_ms, LAST_MS))

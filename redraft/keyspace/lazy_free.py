@@ -44,7 +44,7 @@ class LazyFreeQueue(msgspec.Struct, eq=False):
         """Queue a discarded value if it is large. A small one is freed when the caller drops its reference."""
         if hasattr(value, "release") and len(value) > LARGE_MEMBERS:
             if isinstance(value, Paged):
-                value, objects = DiscardedPages(value.trees()), 0 if isinstance(value, PagedString) else objects
+                value, objects = DiscardedPages(value.trees_in_use()), 0 if isinstance(value, PagedString) else objects
             self._pending.append((value, objects))
             self.pending_objects += objects
             self.on_queued()

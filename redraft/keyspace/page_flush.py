@@ -21,8 +21,9 @@ from redraft.errors import CorruptDataError
 from redraft.keyspace.cold.stored_pages import GARBAGE_LIST, StoredPages, Subtree, subtrees_of
 from redraft.values.paged import header
 from redraft.values.pages.kinds import SORTED_INTEGERS, Kind
-from redraft.values.pages.page import Page, read_branch
+from redraft.values.pages.page import Branch, Page
 from redraft.values.pages.paged import Paged
+from redraft.values.pages.rows import places_below, read_children, tops_of
 from redraft.values.pages.store import page_key
 
 BYTES_PER_UNIT = 512
@@ -50,13 +51,13 @@ class PageFlush:
         """`generations` are the live ones. `on_lost` is given for a flush into a new image, and is called with the
         first unreadable page of a value and the cause."""
         self._stored, self._cache, self._on_lost = stored, stored.store.cache, on_lost
-        self._new: list[tuple[Page, Kind[Any] | None]] = []
-        """The pages that this flush has numbered, in that order, each leaf with its kind."""
+        self._new: list[tuple[Page, Kind[Any]]] = []
+        """The pages that this flush has numbered, in that order, each with the kind of its tree."""
         self._kept: dict[int, int] = {}
         """The height of each stored subtree that a written value still has."""
         self._copied: list[array[int]] = []
         """For a new image, the stored pages of each value."""
-        self._resident: dict[int, tuple[Page, Kind[Any] | None]] = {}
+        self._resident: dict[int, tuple[Page, Kind[Any]]] = {}
         """Those of them that were in memory."""
         self._skipped: dict[int, str] = {}
         """The branches among them whose children could not be read, each with the cause."""
@@ -87,8 +88,8 @@ class PageFlush:
         """Take on the pages of a value's snapshot, and return its record."""
         if self._on_lost is not None:
             self._copied.append(array("Q"))
-        for tree in filter(None, trees := value.trees()):
-            yield from self._visit(tree.root, tree.height, tree.kind)
+        for top in tops_of(trees := value.trees()):
+            yield from self._visit(*top)
         self._written.append((generation, key, subtrees_of(trees)))
         return header.encode(value, deadline_ms)
 
@@ -98,14 +99,14 @@ class PageFlush:
         elif page.content is None:
             yield from self._copy_cold(Subtree(page.number, height))
         else:
-            for child in page.content.children if height else ():
-                yield from self._visit(child, height - 1, kind)
+            for child in places_below(page, height, kind) if height else ():
+                yield from self._visit(*child)
             if page.number:
                 self._copied[-1].append(page.number)
-                self._resident[page.number] = page, None if height else kind
+                self._resident[page.number] = page, kind
             else:
                 page.number, self._stored.next_number = self._stored.next_number, self._stored.next_number + 1
-                self._new.append((page, None if height else kind))
+                self._new.append((page, kind))
             yield 1
 
     def _copy_cold(self, subtree: Subtree) -> Iterator[int]:
@@ -158,14 +159,14 @@ class PageFlush:
     def _find_pinned(self, garbage: set[int]) -> Generator[int, None, set[int]]:
         """The garbage that a pinned snapshot has. There is none below a stored page that is still in use."""
         stored, pinned = self._stored, set()
-        trees = [tree for snapshots in stored.pins.values() for each in snapshots for tree in each.trees() if tree]
-        unstored, unvisited = [(tree.root, tree.height) for tree in trees], []
+        trees = [tree for snapshots in stored.pins.values() for each in snapshots for tree in each.trees()]
+        unstored, unvisited = tops_of(trees), []
         while unstored:
-            page, height = unstored.pop()
+            page, height, kind = unstored.pop()
             if page.number:
                 unvisited.append(Subtree(page.number, height))
             elif height:
-                unstored += zip(page.content.children, repeat(height - 1))
+                unstored += places_below(page, height, kind)
                 yield 1
         while unvisited:
             if (subtree := unvisited.pop()).number in garbage and subtree.number not in pinned:
@@ -181,14 +182,13 @@ class PageFlush:
             yield len(numbers)
         lost: set[int] = set()
         for number, place in merge(*[zip(numbers, repeat(place)) for place, numbers in enumerate(self._copied)]):
-            page, kind = self._resident.get(number, (None, None))
-            if page is not None and page.content is not None:
-                yield self._put(writer, number, self._record(page, kind))
+            if (resident := self._resident.get(number)) is not None and resident[0].content is not None:
+                yield self._put(writer, number, self._record(*resident))
                 continue
             try:
                 record = self._stored.store.fetch(number)
                 if number in self._skipped:
-                    read_branch(record)
+                    read_children(record)
             except CorruptDataError as error:
                 reason = str(error)
             else:
@@ -202,8 +202,10 @@ class PageFlush:
         if self._skipped:  # the error was transient, so no value is lost, but this image lacks pages
             raise UnreadablePageError(min(self._skipped.values()))
 
-    def _record(self, page: Page, kind: Kind[Any] | None) -> bytes:
-        return bytes(page.content.record()) if kind is None else self._cache.pack(page, kind)
+    def _record(self, page: Page, kind: Kind[Any]) -> bytes:
+        if type(page.content) is Branch:
+            return page.content.record()
+        return self._cache.pack(page, kind) or kind.pack(page.content)
 
     def _put(self, writer: PageWriter, number: int, record: bytes) -> int:
         writer.put(page_key(number), record)
@@ -222,6 +224,7 @@ class PageFlush:
         stored.released, stored.garbage, stored.knows_garbage = [], self._listed, True
         if self._on_lost is not None:
             stored.roots = {}
+            self._cache.on_rewritten(stored.store)
         for each in self._written:
             stored.add(*each)
         for page, _ in (*self._resident.values(), *self._new):

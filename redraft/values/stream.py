@@ -355,8 +355,19 @@ class Stream:
 
     @property
     def positions(self) -> int:
-        """The length that `portion` divides. Unlike `len`, it counts consumers that are in pages."""
-        return self.size + sum([group.positions for group in self.groups.values()]) + len(self.producers or ())
+        """The length that `portion` divides. Unlike `len`, it counts groups and consumers that are in pages."""
+        return self.size + self._group_positions() + len(self.producers or ())
+
+    def _group_positions(self) -> int:
+        return sum([group.positions for group in self.groups.values()])
+
+    def _groups_within(self, start: int, end: int, *, is_first: bool) -> Iterator[tuple[bytes, Group]]:
+        """The first portion has every group, as nodes below feature level 32 require."""
+        index = 0
+        for name, group in sorted(self.groups.items()):
+            if is_first or start - group.positions < index < end:
+                yield name, group.portion(start - index, end - index, is_first=is_first)
+            index += group.positions
 
     def portion(self, start: int, end: int) -> Stream:
         """The portion at positions [`start`, `end`), counting the entries, each group's `positions`, and then the
@@ -364,12 +375,9 @@ class Stream:
         clone = Stream()
         clone.last_id, clone.max_deleted_id, clone.entries_added = self.last_id, self.max_deleted_id, self.entries_added
         clone.add_nodes(self._nodes_within(start, end))
-        index = self.size
-        for name, group in sorted(self.groups.items()):
-            if not start or start - group.positions < index < end:
-                clone.groups[name] = group.portion(start - index, end - index, is_first=not start)
-            index += group.positions
+        clone.groups.update(self._groups_within(start - self.size, end - self.size, is_first=not start))
         if self.producers is not None:
+            index = self.size + self._group_positions()
             clone.producers = self.producers.portion(start - index, end - index)
         return clone
 
@@ -379,7 +387,10 @@ class Stream:
             node.epoch = self.epoch
         self.add_nodes(other.nodes)
         for name, group in other.groups.items():
-            self.groups.changing(name).join(group)
+            if name in self.groups:
+                self.groups.changing(name).join(group)
+            else:
+                self.groups[name] = group
         if self.producers is not None:
             for producer, records in other.producers or ():
                 self.producers.adopt(producer, records)

@@ -33,6 +33,6 @@ class CrowdWorkload(ContinuousWorkload):
             commands.append(("XREADGROUP", "GROUP", "g", draw(NAMES), "STREAMS", KEY, ">"))
         for _ in range(3):
             commands.append(("XGROUP", "CREATE", KEY, group := draw(NAMES), 0))
-            commands.append(("XREADGROUP", "GROUP", group, draw(2), "COUNT", 1 + draw(3), "STREAMS", KEY, ">"))
+            commands.append(("XREADGROUP", "GROUP", group, draw(4), "COUNT", 1 + draw(8), "STREAMS", KEY, ">"))
         commands.append(("XGROUP", "DESTROY", KEY, draw(NAMES)))
         yield [*commands, ("XGROUP", "DELCONSUMER", KEY, "g", draw(NAMES))]

@@ -15,7 +15,9 @@ from redraft.values.packed import Packed, unpack
 from redraft.values.paged import header
 from redraft.values.pages.page import Branch, Page
 from redraft.values.pages.paged import Paged
+from redraft.values.pages.rows import Row, places_below, tops_of
 from redraft.values.pages.store import PageStore, page_key
+from redraft.values.pages.tree import Tree
 from redraft.values.value import AnyValue
 
 if TYPE_CHECKING:
@@ -55,14 +57,19 @@ def _mirror(value: Paged, store: PageStore) -> Paged:
             clone.content = Branch(
                 [mirror_page(each, height - 1) for each in page.content.children], page.content.bounds
             )
+        elif type(page.content) is list and page.content and type(page.content[0]) is Row:
+            clone.content = [
+                row._replace(trees=[mirror_tree(each) if isinstance(each, Tree) else each for each in row.trees])
+                for row in page.content
+            ]
         return clone
 
-    def open_tree(cls: Any, kind: Any) -> Any:
-        tree, original = cls(store, kind), next(trees)
+    def mirror_tree(original: Tree[Any]) -> Any:
+        tree = type(original)(store, original.kind)
         tree.root, tree.height = mirror_page(original.root, original.height), original.height
         return tree
 
-    return type(value).restore(value.state(), open_tree)
+    return type(value).restore(value.state(), lambda cls, kind: mirror_tree(next(trees)))
 
 
 def check_pins(image: Image, pages: StoredPages) -> None:
@@ -70,12 +77,12 @@ def check_pins(image: Image, pages: StoredPages) -> None:
     for (owner, key), snapshots in pages.pins.items():
         is_abandoned = isinstance(owner, PagedCopies) and owner._rewrites != pages.rewrites
         for tree in [] if is_abandoned else [tree for each in snapshots for tree in each.trees()]:
-            unvisited = [(tree.root, tree.height)]
-            for page, height in unvisited:
+            unvisited = tops_of([tree])
+            for page, height, kind in unvisited:
                 if page.number > 0 and page.content is None:
                     assert page_key(page.number) in image.records, f"the image lacks a page of the pinned {key}"
                 elif height:
-                    unvisited += [(child, height - 1) for child in page.content.children]
+                    unvisited += places_below(page, height, kind)
 
 
 def flushed_record(image: Image, database: Database, key: bytes) -> bytes:

@@ -10,9 +10,10 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from redraft.errors import CorruptDataError
-from redraft.values.pages.kinds import NUMBER_BYTES, SORTED_INTEGERS
-from redraft.values.pages.page import Page, read_branch
+from redraft.values.pages.kinds import NUMBER_BYTES, SORTED_INTEGERS, Kind
+from redraft.values.pages.page import Page
 from redraft.values.pages.paged import Paged
+from redraft.values.pages.rows import places_below, read_children, tops_of
 from redraft.values.pages.store import PageStore, page_key
 from redraft.values.pages.tree import Tree
 
@@ -27,6 +28,7 @@ class Subtree(NamedTuple):
 
     number: int
     height: int
+    """A leaf of rows counts as a branch (`pages.rows`)."""
 
 
 class StoredPages:
@@ -74,17 +76,17 @@ class StoredPages:
 
     def children_of(self, branch: Subtree) -> list[Subtree]:
         """Read a branch, without caching it. Raises CorruptDataError, StorageError."""
-        return [Subtree(each.number, branch.height - 1) for each in read_branch(self.store.fetch(branch.number))[0]]
+        return [Subtree(*each) for each in read_children(self.store.fetch(branch.number), branch.height)]
 
     def has_page(self, value: Paged, number: int) -> bool:
         """Whether a value has a page that is not below an unreadable one. Reads the value's cold branches."""
-        return any(number in self._numbers_below(tree.root, tree.height) for tree in value.trees())
+        return any(number in self._numbers_below(*top) for top in tops_of(value.trees()))
 
-    def _numbers_below(self, page: Page, height: int) -> Iterator[int]:
+    def _numbers_below(self, page: Page, height: int, kind: Kind[Any]) -> Iterator[int]:
         if height and page.content is not None:
             yield page.number
-            for child in page.content.children:
-                yield from self._numbers_below(child, height - 1)
+            for child in places_below(page, height, kind):
+                yield from self._numbers_below(*child)
             return
         unvisited = [Subtree(page.number, height)]
         while unvisited:
@@ -96,4 +98,4 @@ class StoredPages:
 
 def subtrees_of(trees: list[Tree[Any]]) -> list[Subtree]:
     """The roots of those trees that are not empty."""
-    return [Subtree(tree.root.number, tree.height) for tree in trees if tree]
+    return [Subtree(page.number, height) for page, height, _ in tops_of(trees)]

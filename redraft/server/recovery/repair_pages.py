@@ -14,8 +14,9 @@ from redraft.errors import CorruptDataError
 from redraft.keyspace.cold.stored_pages import subtrees_of
 from redraft.storage.sst.merged import Record
 from redraft.values.paged import header
-from redraft.values.pages.page import BRANCH_MARK, read_branch
+from redraft.values.pages.page import BRANCH_MARK
 from redraft.values.pages.paged import Paged
+from redraft.values.pages.rows import ROWS_MARK, read_children
 from redraft.values.pages.store import PAGE_PREFIX, PageStore
 
 
@@ -30,8 +31,8 @@ class PageSalvage:
         self._kept: set[int] = set()
         for number, record in self._readable() if headers else ():
             with suppress(CorruptDataError):
-                is_branch = record.startswith(BRANCH_MARK)
-                self._unclaimed[number] = [each.number for each in read_branch(record)[0]] if is_branch else []
+                is_branch = record.startswith((BRANCH_MARK, ROWS_MARK))
+                self._unclaimed[number] = [child for child, _ in read_children(record)] if is_branch else []
         self.whole = {each.key for each in sorted(headers, key=lambda each: each.doubt) if self._claim(each)}
         """The image keys of the values that are kept."""
 

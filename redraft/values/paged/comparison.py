@@ -6,12 +6,15 @@ The generators yield None after a few items that needed no edit, so that their c
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import chain, count, repeat, zip_longest
+from heapq import merge
+from itertools import chain, count, groupby, repeat, zip_longest
+from operator import itemgetter
 from typing import Any
 
 from redraft.values.field_times import NO_DEADLINE
 from redraft.values.paged import edits
 from redraft.values.paged.edits import Edit
+from redraft.values.paged.groups import GROUP_POSITIONS, PagedGroupTable, group_of
 from redraft.values.paged.hash import PagedExpiringHash, PagedHash
 from redraft.values.paged.list import PagedList
 from redraft.values.paged.members import PagedMembers, tree_of
@@ -152,19 +155,67 @@ def _of_stream(old: PagedStream, new: PagedStream) -> Iterator[Edit | None]:
     for removed, _ in reversed(changes):
         if removed:
             yield edits.Delete(removed.start, removed.stop)
-    for name in sorted(old.groups.keys() & new.groups.keys()):
-        for record in _pending_beyond(new.groups[name], old.groups[name]):
-            yield None if record is None else edits.RemovePending(name, record[:ID_BYTES])
-    yield edits.SetHeader(new.bare_payload())
-    for _, added in changes:
-        yield from (edits.AddNode(encode_node(node)) for node in _items(nodes, added))
-    for name, group in sorted(new.groups.items()):
-        yield from _of_consumers(name, old.groups.get(name, Group(0)), group)
-        for record in _pending_beyond(old.groups.get(name, Group(0)), group):
-            yield None if record is None else edits.AddPending(name, record)
+    added_nodes = (edits.AddNode(encode_node(node)) for _, added in changes for node in _items(nodes, added))
+    if PagedGroupTable in (type(old.groups), type(new.groups)):  # which implies the feature level of these edits
+        yield edits.SetCounters(new.bare_payload(has_groups=False))
+        yield from added_nodes
+        for changed in _changed_groups(old, new):
+            yield from [None] if changed is None else _of_group(*changed)
+    else:
+        for name in sorted(old.groups.keys() & new.groups.keys()):
+            yield from _before_counters(name, old.groups[name], new.groups[name])
+        yield edits.SetHeader(new.bare_payload(has_groups=True))
+        yield from added_nodes
+        for name, group in sorted(new.groups.items()):
+            yield from _after_counters(name, old.groups.get(name, Group(0)), group)
     if new.producers is not None:
         kept = old.producers if old.producers and old.producers.max_size == new.producers.max_size else Producers()
         yield from _of_producers(kept, new.producers)
+
+
+def _changed_groups(old: PagedStream, new: PagedStream) -> Iterator[tuple[bytes, Group | None, Group | None] | None]:
+    """The name and both states of each group that may differ. A removed group has neither."""
+    old_rows, rows = old.maybe_group_rows(), new.maybe_group_rows()
+    if old_rows is None or rows is None:
+        yield from (None if name in new.groups else (name, None, None) for name in old.groups)
+        yield from ((name, old.groups.get(name), group) for name, group in new.groups.items())
+        return
+    store = rows.store
+    for removed, added in differences(old_rows, rows):
+        both = merge(
+            ((row.name, "old", row) for row in _items(old_rows, removed)),
+            ((row.name, "new", row) for row in _items(rows, added)),
+        )
+        for steps, (name, found) in enumerate(groupby(both, itemgetter(0)), 1):
+            before, after = map({side: row for _, side, row in found}.get, ("old", "new"))
+            if after is None:
+                yield name, None, None
+            elif before is None or before.version(store) != after.version(store):
+                yield name, None if before is None else group_of(before, store), group_of(after, store)
+            elif not steps % LOOKUPS_PER_PAUSE:
+                yield None
+
+
+def _of_group(name: bytes, old: Group | None, new: Group | None) -> Iterator[Edit | None]:
+    if new is None:
+        yield edits.RemoveGroup(name)
+    else:
+        old = Group(0) if old is None else old
+        yield from _before_counters(name, old, new)
+        yield edits.SetGroup(name, new.last_id.to_bytes(ID_BYTES), new.entries_read, new.last_order)
+        yield from _after_counters(name, old, new)
+    yield from repeat(None, GROUP_POSITIONS)
+
+
+def _before_counters(name: bytes, old: Group, new: Group) -> Iterator[Edit | None]:
+    for record in _pending_beyond(new, old):
+        yield None if record is None else edits.RemovePending(name, record[:ID_BYTES])
+
+
+def _after_counters(name: bytes, old: Group, new: Group) -> Iterator[Edit | None]:
+    yield from _of_consumers(name, old, new)
+    for record in _pending_beyond(old, new):
+        yield None if record is None else edits.AddPending(name, record)
 
 
 def _pending_beyond(other: Group, group: Group) -> Iterable[bytes | None]:

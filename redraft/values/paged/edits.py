@@ -124,9 +124,29 @@ class RemoveProducer(_Edit, tag=14):
     producer: bytes
 
 
-_StreamEdit: TypeAlias = (
-    SetHeader | AddNode | AddPending | RemovePending | SetTime | RemoveTime | SetProducer | RemoveProducer
-)
+class SetCounters(_Edit, tag=15):
+    """Like `SetHeader`, but the groups stay. This and the next two need feature level 32."""
+
+    payload: bytes
+
+
+class SetGroup(_Edit, tag=16):
+    """Create a group, or set its counters."""
+
+    group: bytes
+    last_id: bytes
+    entries_read: int | None
+    last_order: int
+
+
+class RemoveGroup(_Edit, tag=17):
+    """Remove a group from a stream."""
+
+    group: bytes
+
+
+_GroupEdit: TypeAlias = SetGroup | RemoveGroup | AddPending | RemovePending | SetTime | RemoveTime
+_StreamEdit: TypeAlias = SetHeader | SetCounters | AddNode | SetProducer | RemoveProducer | _GroupEdit
 Edit: TypeAlias = Write | Insert | Delete | SetField | AddMember | RemoveMember | _StreamEdit
 
 
@@ -159,6 +179,24 @@ def _apply_to_stream(value: Any, edit: Edit) -> None:
             value.replace_header(Stream.decode(payload))
         case AddNode(node):
             value.insert_node(decode_node(node))
+        case SetCounters(payload):
+            value.replace_counters(Stream.decode(payload))
+        case SetProducer(producer, records, is_last):
+            if is_last:
+                value.producers.discard(producer)
+            value.producers.adopt(producer, {name: int.from_bytes(number) for name, number in records})
+        case RemoveProducer(producer):
+            value.producers.discard(producer)
+        case _:
+            _apply_to_group(value, edit)
+
+
+def _apply_to_group(value: Any, edit: Edit) -> None:
+    match edit:
+        case SetGroup(group, last_id, entries_read, last_order):
+            value.set_group(group, int.from_bytes(last_id), entries_read, last_order)
+        case RemoveGroup(group):
+            del value.groups[group]
         case AddPending(group, record):
             value.groups.changing(group).assign(int.from_bytes(record[:ID_BYTES]), state_of(record))
         case RemovePending(group, number):
@@ -167,9 +205,3 @@ def _apply_to_stream(value: Any, edit: Edit) -> None:
             value.groups.changing(group).set_time(table, consumer, time_ms, is_last=is_last)
         case RemoveTime(group, table, consumer):
             value.groups.changing(group).remove_time(table, consumer)
-        case SetProducer(producer, records, is_last):
-            if is_last:
-                value.producers.discard(producer)
-            value.producers.adopt(producer, {name: int.from_bytes(number) for name, number in records})
-        case RemoveProducer(producer):
-            value.producers.discard(producer)

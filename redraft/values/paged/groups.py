@@ -1,31 +1,56 @@
 """The consumer groups of a stream that has many, so that a snapshot or a flush visits only those that changed.
 
-A sorted tree has a row for each group: the length of its name, the name, and a plain stream with only that group. A
-group is decoded at its first use, and then stays in memory.
+Each group has a row (`pages.rows`), with its trees if it is paged. The payload is a msgpack array: a plain stream with
+only the group's unpaged part, and `CrowdedGroup.state` or nil. A group is decoded at its first use, and then stays in
+memory.
 
-The row of a *held* group ends with its name, and the group belongs to the stream's header. A group with trees of its
-own is always held. Any other is held from a change until the next snapshot. Its leaf is unflushed and thus resident
-meanwhile, so a snapshot reads no page and cannot fail.
+A group is *held* from a change until the next snapshot: its row is empty, and it belongs to the stream's header. Its
+leaf is unflushed and thus resident meanwhile, so a snapshot reads no page and cannot fail.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, MutableMapping
+from collections.abc import Iterable, Iterator, MutableMapping
 from typing import Any, Self, cast
+
+import msgspec
 
 from redraft.values.group_table import GroupTable, Totals
 from redraft.values.overlay import Overlay
+from redraft.values.paged.consumers import CrowdedGroup
 from redraft.values.paged.pending import PagedGroup
-from redraft.values.paged.tables import sized, table_of
-from redraft.values.pages.kinds import SORTED_STRINGS
-from redraft.values.pages.paged import trees_bytes
-from redraft.values.pages.sorted_tree import SortedTree
+from redraft.values.pages.paged import TreeOpener, trees_bytes
+from redraft.values.pages.rows import ROWS, Row, RowTree
 from redraft.values.pages.store import PageStore
 from redraft.values.pending import PENDING_ENTRY_BYTES
 from redraft.values.stream import Stream
 from redraft.values.stream_groups import Group
 
 DECODED_GROUP_BYTES, DECODED_CONSUMER_BYTES = 1200, 400
+GROUP_POSITIONS = 8
+"""Migrating an empty group takes about as long as this many pending entries."""
+
+
+def _row_of(name: bytes, group: Group) -> Row:
+    """Its weight is the group's share of `Stream.positions`."""
+    single, trees = Stream(), group.trees() if isinstance(group, PagedGroup) else []
+    single.groups[b""] = unpaged = group.unpaged_part() if isinstance(group, PagedGroup) else group
+    payload = b"".join(single.freeze().pieces()), group.state() if isinstance(group, CrowdedGroup) else None
+    weight = group.positions + len(unpaged.seen_ms) + GROUP_POSITIONS
+    return Row(name, msgspec.msgpack.encode(payload), weight, [tree.share() for tree in trees])
+
+
+def group_of(row: Row, store: PageStore) -> Group:
+    """Decode a group that is not held. This reads no page."""
+    (payload, consumers), trees = msgspec.msgpack.decode(row.payload), row.open_trees(store)
+    group = Stream.decode(payload).groups[b""]
+    return restore_group(group, consumers, cast(TreeOpener, lambda *_: trees.pop(0))) if trees else group
+
+
+def restore_group(unpaged: Group, consumers: list[int] | None, open_tree: TreeOpener) -> PagedGroup:
+    """Rebuild a group from its `unpaged_part`, its `state` if it is crowded, and its trees."""
+    group = PagedGroup.restore(unpaged, open_tree)
+    return group if consumers is None else CrowdedGroup.restore_consumers(group, consumers, open_tree)
 
 
 class _Rows(MutableMapping[bytes, Group]):
@@ -33,48 +58,41 @@ class _Rows(MutableMapping[bytes, Group]):
 
     __slots__ = ("decoded", "held", "tree")
 
-    def __init__(self, tree: SortedTree[bytes], held: dict[bytes, Group]) -> None:
+    def __init__(self, tree: RowTree, held: dict[bytes, Group]) -> None:
         self.tree, self.held, self.decoded = tree, held, held.copy()
 
     def __len__(self) -> int:
         return self.tree.root.count
 
     def __iter__(self) -> Iterator[bytes]:
-        return map(table_of, self.tree)
+        return (row.name for row in self.tree)
 
     def __getitem__(self, name: bytes) -> Group:
         if (group := self.decoded.get(name)) is None:
-            row = self.tree.maybe_first_from(key := sized(name))
-            if row is None or not row.startswith(key):
+            row = self.tree.maybe_first_from(name)
+            if row is None or row.name != name:
                 raise KeyError(name)
-            group = self.decoded[name] = Stream.decode(row[len(key) :]).groups[b""]
+            group = self.decoded[name] = group_of(row, self.tree.store)
         return group
 
     def __setitem__(self, name: bytes, group: Group) -> None:
         if name not in self:
-            self.tree.add(sized(name))
+            self.tree.add_by_key(Row(name))
         elif self.held.get(name) is not group:
-            self._write(name, b"")
+            self.tree[self.tree.rank(name)] = Row(name)
         self.held[name] = self.decoded[name] = group
 
     def __delitem__(self, name: bytes) -> None:
-        self.tree.pop(self.tree.rank(sized(name)))
+        self.tree.pop(self.tree.rank(name))
         self.held.pop(name, None)
         del self.decoded[name]
 
-    def _write(self, name: bytes, payload: bytes) -> None:
-        """This keeps the order of the tree, because a separator never reaches beyond the name."""
-        self.tree[self.tree.rank(sized(name))] = sized(name) + payload
-
-    def copy(self) -> _Rows:
-        """Write the changed groups to their rows, and return a snapshot."""
+    def snapshot(self) -> RowTree:
+        """Write the held groups to their rows, and share the tree."""
         for name, group in self.held.items():
-            if not isinstance(group, PagedGroup):
-                single = Stream()
-                single.groups[b""] = group
-                self._write(name, b"".join(single.freeze().pieces()))
-        self.held = {name: group for name, group in self.held.items() if isinstance(group, PagedGroup)}
-        return _Rows(self.tree.share(), {name: group.copy() for name, group in self.held.items()})
+            self.tree[self.tree.rank(name)] = _row_of(name, group)
+        self.held = {}
+        return self.tree.share()
 
 
 class PagedGroupTable(GroupTable):
@@ -85,13 +103,13 @@ class PagedGroupTable(GroupTable):
     @classmethod
     def of_plain(cls, groups: GroupTable, store: PageStore) -> Self:
         """Take the groups of a plain table."""
-        tree, table = SortedTree(store, SORTED_STRINGS), cls(groups)
-        tree.extend(sorted(map(sized, groups)))
+        tree, table = RowTree(store, ROWS), cls(groups)
+        tree.extend(map(Row, sorted(groups)))
         table._groups = cast(Any, _Rows(tree, table._groups))
         return table
 
     @classmethod
-    def restore(cls, tree: SortedTree[bytes], held: dict[bytes, Group], totals: Totals) -> Self:
+    def restore(cls, tree: RowTree, held: dict[bytes, Group], totals: Totals) -> Self:
         """Rebuild a table from its `rows`, `in_header` and `totals`."""
         table = cls()
         table._groups, table._totals = cast(Any, _Rows(tree, held)), totals
@@ -102,7 +120,7 @@ class PagedGroupTable(GroupTable):
         return cast(_Rows, self._groups) if self._original is None else cast(Self, self._original)._rows
 
     @property
-    def rows(self) -> SortedTree[bytes]:
+    def rows(self) -> RowTree:
         return self._rows.tree
 
     def in_header(self) -> dict[bytes, Group]:
@@ -123,14 +141,19 @@ class PagedGroupTable(GroupTable):
         return len(group), size, group.paged_consumers
 
     def copy(self) -> GroupTable:
-        if self._original is not None:
-            return super().copy()
-        rows = self._rows.copy()
-        return self.restore(rows.tree, rows.held, self.totals())
+        return super().copy() if (rows := self.maybe_snapshot()) is None else self.restore(rows, {}, self.totals())
+
+    def maybe_snapshot(self) -> RowTree | None:
+        """The rows of all groups, or None in a fork."""
+        return self._rows.snapshot() if self._original is None else None
+
+    def decoded(self) -> Iterable[Group]:
+        """The groups that are in memory, without those of a fork."""
+        return self._rows.decoded.values()
 
     def check(self) -> None:
         """Assert the invariants that need no cold page."""
         if self._original is None and len(decoded := self._rows.decoded) == len(self):
             self._check_totals(decoded)
-        for group in self._rows.decoded.values():
+        for group in self.decoded():
             group.check()

@@ -39,7 +39,7 @@ def maybe_paged(value: AnyValue, store: PageStore) -> Value | None:
 
 def roots_of(value: Paged) -> list[Root | None]:
     """The roots of a value's trees. All its pages must have numbers."""
-    return [Root(tree.height, tree.root.reference()) if tree else None for tree in value.trees()]
+    return [tree.stored_root() for tree in value.trees()]
 
 
 def encode(value: Paged, deadline_ms: int | None) -> bytes:

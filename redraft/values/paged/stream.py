@@ -6,19 +6,19 @@ the producers move to pages of their own only once they are many, since a large 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import chain, pairwise
 from typing import Any, Self, cast
 
 from redraft.levels import PAGED_GROUPS
 from redraft.values.group_table import GroupTable, Totals
 from redraft.values.paged.consumers import CrowdedGroup
-from redraft.values.paged.groups import PagedGroupTable
+from redraft.values.paged.groups import PagedGroupTable, group_of, restore_group
 from redraft.values.paged.pending import PagedGroup
 from redraft.values.paged.producers import PagedProducers
 from redraft.values.paged.stream_nodes import NODES, NodeTree
-from redraft.values.pages.kinds import SORTED_STRINGS
 from redraft.values.pages.paged import Paged, TreeOpener, trees_bytes
+from redraft.values.pages.rows import ROWS, RowTree
 from redraft.values.pages.sorted_tree import SortedTree
 from redraft.values.pages.store import PageStore
 from redraft.values.pages.tree import Tree
@@ -42,7 +42,7 @@ SKIPPED_ENTRIES = 256
 PLAIN_STRING_BYTES = 32
 """The memory that each further name or value adds to a decoded entry. In a page it can take a single byte."""
 ROWS_PER_PAGE = 16
-"""A larger group gets its own trees instead of a row, because a row is decoded whole and then stays in memory."""
+"""A larger group gets trees of its own, because a row is decoded whole and then stays in memory."""
 
 
 def _needs_pages(size_bytes: int, max_bytes: int, *, is_paged: bool) -> bool:
@@ -199,7 +199,8 @@ class PagedStream(Paged, Stream):
     def to_plain(self) -> Stream:
         plain = self.without_nodes(GroupTable.copy(self.groups))
         plain.add_nodes([node.measured() for node in self.nodes])
-        plain.groups.update({name: group.to_plain() for name, group in self._paged_groups().items()})
+        paged = {name: group for name, group in plain.groups.items() if isinstance(group, PagedGroup)}
+        plain.groups.update({name: group.to_plain() for name, group in paged.items()})
         if isinstance(self.producers, PagedProducers):
             plain.producers = self.producers.to_plain()
         return plain
@@ -209,11 +210,8 @@ class PagedStream(Paged, Stream):
 
     def _form_for(self, group: Group) -> type[Group]:
         page_bytes = self._tree.store.cache.page_bytes
-        if isinstance(self.groups, PagedGroupTable):
-            size_bytes = max(BYTES_PER_CONSUMER * len(group.seen_ms), BYTES_PER_PENDING * len(group))
-            if not _needs_pages(size_bytes, page_bytes // ROWS_PER_PAGE, is_paged=isinstance(group, PagedGroup)):
-                return Group
-        max_bytes = min(page_bytes, max(MIN_GROUP_BYTES, FULL_GROUPS * page_bytes // len(self.groups)))
+        row_bytes = page_bytes // ROWS_PER_PAGE if isinstance(self.groups, PagedGroupTable) else 0
+        max_bytes = min(page_bytes, max(MIN_GROUP_BYTES, row_bytes, FULL_GROUPS * page_bytes // len(self.groups)))
         if _needs_pages(BYTES_PER_CONSUMER * len(group.seen_ms), max_bytes, is_paged=type(group) is CrowdedGroup):
             return CrowdedGroup
         is_long = _needs_pages(BYTES_PER_PENDING * len(group), max_bytes, is_paged=isinstance(group, PagedGroup))
@@ -257,26 +255,58 @@ class PagedStream(Paged, Stream):
             trees.append(self.groups.rows)
         return trees + self.producers.trees() if isinstance(self.producers, PagedProducers) else trees
 
-    def bare_payload(self) -> bytes:
-        """The plain payload with only the counters, settings and empty groups."""
+    def trees_in_use(self) -> list[Tree[Any]]:
+        groups = self.groups.decoded() if isinstance(self.groups, PagedGroupTable) else ()
+        return self.trees() + [tree for group in groups if isinstance(group, PagedGroup) for tree in group.trees()]
+
+    def maybe_group_rows(self) -> RowTree | None:
+        """A snapshot of the groups, if they are paged."""
+        return self.groups.maybe_snapshot() if isinstance(self.groups, PagedGroupTable) else None
+
+    def _group_positions(self) -> int:
+        return super()._group_positions() if (rows := self.maybe_group_rows()) is None else rows.root.weight
+
+    def _groups_within(self, start: int, end: int, *, is_first: bool) -> Iterator[tuple[bytes, Group]]:
+        """A paged table's groups each begin in the portion with their first position."""
+        if (rows := self.maybe_group_rows()) is None:
+            yield from super()._groups_within(start, end, is_first=is_first)
+        elif end > 0:
+            first, index = rows.locate_weight(max(0, start))
+            for row in rows[first : rows.locate_weight(end - 1)[0] + 1]:
+                yield row.name, group_of(row, rows.store).portion(start - index, end - index, is_first=start <= index)
+                index += row.weight
+
+    def bare_payload(self, *, has_groups: bool) -> bytes:
+        """The plain payload with only the counters, the settings and optionally empty groups."""
         rest = Stream()
         rest.last_id, rest.max_deleted_id, rest.entries_added = self.last_id, self.max_deleted_id, self.entries_added
-        rest.groups = GroupTable({name: each.bare() for name, each in self.groups.items()})
+        if has_groups:
+            rest.groups = GroupTable({name: each.bare() for name, each in self.groups.items()})
         rest.producers = None if self.producers is None else Producers(*self.producers.header)
         return b"".join(rest.freeze().pieces())
 
     def replace_header(self, bare: Stream) -> None:
-        """Take on a `bare_payload`. Groups that it has too keep their contents, and so do producers whose maximum size
-        is unchanged."""
+        """Take on a `bare_payload`. Groups that it has too keep their contents."""
         for name in bare.groups.keys() & self.groups.keys():
-            group, new = self.groups.changing(name), bare.groups[name]
-            group.last_id, group.entries_read, group.last_order = new.last_id, new.entries_read, new.last_order
-            bare.groups[name] = group
+            new = bare.groups[name]
+            bare.groups[name] = self.set_group(name, new.last_id, new.entries_read, new.last_order)
+        self.groups = bare.groups
+        self.replace_counters(bare)
+
+    def set_group(self, name: bytes, last_id: int, entries_read: int | None, last_order: int) -> Group:
+        """Set the counters of a group, which is created if it does not exist."""
+        self.groups.setdefault(name, Group(0))
+        group = self.groups.changing(name)
+        group.last_id, group.entries_read, group.last_order = last_id, entries_read, last_order
+        return group
+
+    def replace_counters(self, bare: Stream) -> None:
+        """Take on a `bare_payload` except for its groups. Producers are kept if their maximum size is unchanged."""
         if (kept := self.producers) and bare.producers is not None and kept.max_size == bare.producers.max_size:
             kept.duration_s, _, kept.added, kept.duplicates = bare.producers.header
             bare.producers = kept
         self.last_id, self.max_deleted_id, self.entries_added = bare.last_id, bare.max_deleted_id, bare.entries_added
-        self.groups, self.producers = bare.groups, bare.producers
+        self.producers = bare.producers
 
     def state(self) -> list[Any]:
         rest, paged = self.without_nodes(GroupTable(self.groups.in_header())), self._paged_groups()
@@ -297,11 +327,9 @@ class PagedStream(Paged, Stream):
         rest = Stream.decode(state[0].removeprefix(PAGED_GROUPS_MARK))
         value = cls._of(rest, nodes, int.from_bytes(state[3]), state[4], has_overlap=state[2])
         for name in consumers:
-            group = value.groups[name] = PagedGroup.restore(value.groups[name], open_tree)
-            if consumers[name] is not None:
-                value.groups[name] = CrowdedGroup.restore_consumers(group, consumers[name], open_tree)
+            value.groups[name] = restore_group(value.groups[name], consumers[name], open_tree)
         if state[0].startswith(PAGED_GROUPS_MARK):
-            rows = open_tree(SortedTree, SORTED_STRINGS)
+            rows = open_tree(RowTree, ROWS)
             value.groups = PagedGroupTable.restore(rows, dict(value.groups), Totals(*state[6]))
         if producers is not None:
             value.producers = PagedProducers.restore(producers, open_tree)

@@ -30,6 +30,12 @@ KEPT_LEAVES = 4
 NO_LIMIT = 1 << 62
 
 
+def _move_pages(account: object, source: dict[int, ref[Page]], target: dict[int, ref[Page]]) -> None:
+    for key, reference in list(source.items()):
+        if (page := reference()) is not None and page.account is account:
+            target[key] = source.pop(key)
+
+
 class PageCache:
     """Shared by the shards of a node, within the budget of its value cache."""
 
@@ -39,7 +45,7 @@ class PageCache:
         self.paged_value_bytes = NO_LIMIT
         """The memory above which a value is converted to pages."""
         self.stream_level = 0
-        """The feature level of the latest write to a stream. All nodes can read the formats of that level."""
+        """The feature level of the latest import or write to a stream. All nodes can read its formats."""
         self.size_bytes = self.live_bytes = 0
         self.max_live_bytes = MAX_LIVE_BYTES
         self.ceiling_bytes = NO_LIMIT
@@ -55,6 +61,7 @@ class PageCache:
         """For the cursors of scans in storage order. Each node and each start must set it differently."""
         self._live: OrderedDict[int, tuple[ref[Page], Kind[Any]]] = OrderedDict()
         self._stored: OrderedDict[int, ref[Page]] = OrderedDict()
+        self._retained: dict[int, ref[Page]] = {}
 
     def draw_cursor(self, start: int, stop: int) -> int:
         """Return a pseudorandom number in a range."""
@@ -72,6 +79,8 @@ class PageCache:
         if self._live.pop(id(page), None) is not None:
             self.live_bytes -= page.charged_bytes
         self._stored.pop(id(page), None)
+        if self._retained:
+            self._retained.pop(id(page), None)
         self.charge(page, -page.charged_bytes)
 
     # Packing.
@@ -103,13 +112,17 @@ class PageCache:
             reference, kind = next(iter(self._live.values()))
             self.pack(cast(Page, reference()), kind)
 
-    def pack(self, page: Page, kind: Kind[Any]) -> bytes:
-        """Pack a resident leaf if it is live, and return its record."""
+    def pack(self, page: Page, kind: Kind[Any]) -> bytes | None:
+        """End a leaf's live state. Returns its record if this has encoded it."""
+        if self._live.pop(id(page), None) is None:
+            return None
+        self.live_bytes -= page.charged_bytes
+        page.owner = None
+        if kind.has_trees:
+            return None
         record = kind.pack(page.content)
-        if self._live.pop(id(page), None) is not None:
-            self.live_bytes -= page.charged_bytes
-            page.content, page.owner = kind.view(record, page.count) if page.count else (), None
-            self.charge(page, PAGE_OVERHEAD_BYTES + len(record) - page.charged_bytes)
+        page.content = kind.view(record, page.count) if page.count else ()
+        self.charge(page, PAGE_OVERHEAD_BYTES + len(record) - page.charged_bytes)
         return record
 
     # Unloading.
@@ -138,10 +151,12 @@ class PageCache:
             self._stored[id(page)] = ref(page)
 
     def retain(self, account: object) -> None:
-        """Keep the resident pages of an image that is corrupt, until `on_stored` is called for them again."""
-        for key, reference in list(self._stored.items()):
-            if (page := reference()) is not None and page.account is account:
-                del self._stored[key]
+        """Keep the resident pages of an image that is corrupt, until `on_rewritten`."""
+        _move_pages(account, self._stored, self._retained)
+
+    def on_rewritten(self, account: object) -> None:
+        """Allow the retained pages to be unloaded, since a new image has them."""
+        _move_pages(account, self._retained, self._stored)
 
     def unload(self, wanted_bytes: int) -> None:
         """Unload about `wanted_bytes`, if there are that many."""

@@ -27,20 +27,20 @@ def differences(old: Tree[Any], new: Tree[Any]) -> list[Difference]:
     return [each for each in found if each.old or each.new]
 
 
-def _identity(page: Page) -> int:
+def identity(page: Page) -> int:
     """Two trees can have separate objects for a stored page."""
     return page.number or -id(page)
 
 
 def _shared(sides: list[list[tuple[Page, int]]]) -> set[int]:
-    return set.intersection(*[{_identity(page) for page, _ in side} for side in sides])
+    return set.intersection(*[{identity(page) for page, _ in side} for side in sides])
 
 
 def _expanded(
     tree: Tree[Any], pages: list[tuple[Page, int]], height: int, shared: set[int]
 ) -> Iterator[tuple[Page, int]]:
     for each in pages:
-        if each[1] == height and _identity(each[0]) not in shared:
+        if each[1] == height and identity(each[0]) not in shared:
             yield from [(child, height - 1) for child in tree.branch_of(each[0]).children]
         else:
             yield each
@@ -50,7 +50,7 @@ def _unshared(pages: list[tuple[Page, int]], shared: set[int]) -> Iterator[range
     """The positions before each shared page, and after the last. Writes never reorder pages."""
     start = position = 0
     for page, _ in pages:
-        if _identity(page) in shared:
+        if identity(page) in shared:
             yield range(start, position)
             start = position + page.count
         position += page.count

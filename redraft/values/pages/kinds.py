@@ -41,6 +41,8 @@ class Kind(Generic[Item]):
     is_sorted = False
     key: Callable[[Item], Any] | None = None
     """Returns an item's sort key; None if items are their own keys."""
+    has_trees = False
+    """Whether items have trees of their own (`pages.rows`). Such leaves have no packed state."""
     page_factor = 1
     """Leaves are this multiple of the page size."""
     live_factor, live_item_bytes = 1, 0

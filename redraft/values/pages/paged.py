@@ -48,6 +48,10 @@ class Paged:
         """The trees, in a fixed order."""
         raise NotImplementedError
 
+    def trees_in_use(self) -> list[Tree[Any]]:
+        """The `trees`, and those of their rows (`pages.rows`) that the value has opened."""
+        return self.trees()
+
     def state(self) -> Any:
         """All else, in types that msgpack can encode."""
         raise NotImplementedError
@@ -97,5 +101,5 @@ class Paged:
 
     def check(self) -> None:
         """Assert the invariants that need no cold page."""
-        for tree in self.trees():
+        for tree in self.trees_in_use():
             tree.check()

@@ -59,7 +59,10 @@ class PageStore:
             reason = str(error)  # only the text, because the traceback would keep the image open
         else:
             if keeps:
-                self.cache.add_loaded(page, CHILD_BYTES * len(content.children) if kind is None else len(record))
+                if kind is None:
+                    self.cache.add_loaded(page, CHILD_BYTES * len(content.children))
+                else:
+                    self.cache.add_loaded(page, kind.live_bytes(page) if kind.has_trees else len(record))
                 page.content = content
             return content
         raise self.on_unreadable(page.number, reason)

@@ -74,6 +74,10 @@ class Tree(Generic[Item]):
         for items in leaves:
             self.extend(items)
 
+    def stored_root(self) -> Root | None:
+        """None if the tree is empty. All its pages must have numbers."""
+        return Root(self.height, self.root.reference()) if self else None
+
     # Reading.
 
     def __len__(self) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import tracemalloc
 from functools import cache
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -19,10 +20,12 @@ from redraft.levels import PAGED_GROUPS
 from redraft.rdb import encode
 from redraft.rdb.formats import FORMATS, REDIS_8_8
 from redraft.resp.budget import TOO_LARGE
+from redraft.server.recovery.repair_pages import PageSalvage
 from redraft.values.paged import header
 from redraft.values.paged.comparison import edits_between
 from redraft.values.paged.groups import PagedGroupTable
 from redraft.values.pages.cache import NO_LIMIT
+from redraft.values.pages.kinds import LEAF_MARK
 from redraft.values.pages.store import PAGE_PREFIX, scanning_store
 from redraft.values.parts import part, part_pieces
 from redraft.values.stream import Stream
@@ -92,6 +95,58 @@ def test_a_snapshot_shares_them(kind: str) -> None:
         assert tracemalloc.get_traced_memory()[1] < 20_000
     finally:
         tracemalloc.stop()
+
+
+def with_busy_groups(count: int) -> PagedShell:
+    """Each group has trees of its own, and all pages are cold."""
+    shell = PagedShell(page_bytes=512)
+    for number in range(1, 9):
+        shell("XADD", "k", number, "f", "v")
+    for group in range(count):
+        shell("XGROUP", "CREATE", "k", group, 0)
+        shell("XREADGROUP", "GROUP", group, "owner", "STREAMS", "k", ">")
+    shell.restart()
+    return shell
+
+
+@pytest.mark.parametrize("line", ["XADD k * f v", "XACK k 7 1", "XGROUP DESTROY k 7"])
+def test_a_flush_skips_the_unchanged_groups_that_have_trees(line: str) -> None:
+    written = []
+    for count in (40, 400):
+        shell = with_busy_groups(count)
+        shell.run("XINFO GROUPS k")
+        shell.image.written_bytes = 0
+        shell.run(line)
+        shell.image.flush()
+        written.append(shell.image.written_bytes)
+    assert written[1] < written[0] + 512
+    assert len(shell.stored(b"k").trees()) == 2
+
+
+def test_verification_and_repair_reach_the_trees_of_groups() -> None:
+    records = with_busy_groups(40).image.records
+    ((key, record),) = [each for each in records.items() if each[0] < PAGE_PREFIX]
+
+    def salvaged() -> int:
+        found = {name: SimpleNamespace(key=name, value=value, doubt=0) for name, value in records.items()}
+        return len([*PageSalvage(found.values, [found[key]]).kept_pages()])
+
+    header.verify(record, scanning_store(records.get))
+    assert salvaged() == len(records) - 1
+    del records[max(name for name, page in records.items() if page.startswith(LEAF_MARK) and b"owner" in page)]
+    assert not salvaged()
+    with pytest.raises(CorruptDataError, match="is missing"):
+        header.verify(record, scanning_store(records.get))
+
+
+def test_the_pages_of_groups_can_be_unloaded_after_a_corrupt_image_is_replaced() -> None:
+    shell = with_busy_groups(40)
+    pending = shell.run("XPENDING k 7 - + 9")
+    shell.keyspace.dirty_all()
+    shell.image.flush(is_new_image=True)
+    shell.image.cache.pages.unload(NO_LIMIT)
+    assert not shell.keyspace.cold_store.pages.store.resident_bytes
+    assert shell.run("XPENDING k 7 - + 9") == pending
 
 
 def test_listing_many_groups_loads_no_long_pending_list() -> None:
@@ -166,6 +221,8 @@ def test_paged_groups_survive_flushes_rollbacks_and_restarts(seed: int) -> None:
             flush = shell.image.begin_flush()
         elif step % 10 == 8:
             shell.image.flush(flush)
+        elif step % 100 == 9:
+            shell.image.flush(is_new_image=True)
         elif step % 50 == 0:
             read_bytes = shell.image.read_bytes
             shell.stored(b"k").copy()

@@ -13,13 +13,17 @@ from redraft.commands.slot_patches import PATCH_SUFFIX, MissingCopyError
 from redraft.ids import GroupId
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.undo_log import KeyspaceUndoLog
+from redraft.levels import PAGED_GROUPS
 from redraft.node.placement.migration import chunks, task
 from redraft.node.placement.migration.internal_client import OperationFailedError
 from redraft.node.placement.migration.paged_copies import PagedCopies
 from redraft.values import codec
 from redraft.values.members import Members
+from redraft.values.paged.comparison import edits_between
+from redraft.values.paged.edits import SetHeader
 from redraft.values.pages.store import PAGE_PREFIX
 from redraft.values.sorted_set import SortedSet
+from redraft.values.stream_groups import Group
 from redraft.values.thresholds import Thresholds
 from support.cross_shard import B, run, sharded_fleet, start
 from support.fleet import RAFT_TICK_MS
@@ -136,6 +140,87 @@ def test_consumers_and_producers_arrive_in_their_order(seed: int, monkeypatch: p
         transfer.send(lambda: random.randrange(10) or destination.restart())
         assert contents(destination) == contents(source)
     assert transfer.patches
+
+
+GROUP_WRITES = {
+    "XADD {key} IDMP p {step} * f v": 30, "XREADGROUP GROUP {group} c{number} COUNT {number} STREAMS {key} >": 80,
+    "XGROUP CREATE {key} {group} 0 MKSTREAM": 30, "XGROUP DESTROY {key} {group}": 5, "XGROUP SETID {key} {group} 0": 5,
+    "XGROUP DELCONSUMER {key} {group} c{number}": 20, "XTRIM {key} MAXLEN 12 DELREF": 5, "DEL b": 1,
+    "COPY a b REPLACE": 1, "COPY b a REPLACE": 1,
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("seed", range(tries(6)))
+def test_many_groups_arrive_whatever_happens_between_chunks(seed: int) -> None:
+    random, source = Random(seed), PagedShell(page_bytes=(64, 150, 400)[seed % 3], budget_bytes=1)
+    destination = PagedShell(page_bytes=100, paged_value_bytes=(1, 1 << 20)[seed % 2], budget_bytes=1)
+    transfer = Transfer(source, destination)
+
+    def write() -> None:
+        (line,) = random.choices([*GROUP_WRITES], [*GROUP_WRITES.values()])
+        numbers = {"group": random.randrange(12), "number": random.randint(1, 6), "step": source.entries}
+        source.now_ms += 1
+        source(*line.format(key=random.choice("aaab"), **numbers).split())
+        source.image.settle()
+        transfer.changed.add(NAMED)
+
+    for turn in range(20):
+        for _ in range(random.choice((2, 10, 80))):
+            write()
+        if turn % 7 == 6:
+            transfer.copies.forget(NAMED)
+        transfer.send(lambda: random.choice((write, write, source.image.flush, destination.restart))())
+        transfer.send()
+        assert contents(destination) == contents(source)
+    assert transfer.patches
+
+
+def source_with_groups(count: int, pending: int, level: int = PAGED_GROUPS) -> PagedShell:
+    source = PagedShell(page_bytes=1024)
+    source.level = level
+    for number in range(pending):
+        source("XADD", "a", number + 1, "f", "v")
+    for group in range(count):
+        source("XGROUP", "CREATE", "a", group, 0, "MKSTREAM")
+        source("XREADGROUP", "GROUP", group, "c", "STREAMS", "a", ">")
+    source.restart()
+    return source
+
+
+@pytest.mark.parametrize("pending", [0, 6])
+def test_a_chunk_visits_a_few_groups_and_a_patch_those_that_changed(
+    pending: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    built, build = [0], Group.__init__
+
+    def counted(*arguments) -> None:
+        built[-1] += 1
+        build(*arguments)
+
+    def groups_built(count: int) -> tuple[int, int]:
+        source, destination = source_with_groups(count, pending), PagedShell(page_bytes=1024)
+        built[:] = [0]
+        (transfer := Transfer(source, destination)).send(lambda: built.append(0))
+        per_chunk = max(built)
+        destination.restart()
+        for line in ("XADD a * f v", "XREADGROUP GROUP 7 c STREAMS a >", "XGROUP DESTROY a 30", "XGROUP CREATE a x 0"):
+            source.run(line)
+        source.image.flush()
+        built[:] = [0]
+        transfer.send()
+        (per_patch,) = built
+        assert contents(destination) == contents(source)
+        return per_chunk, per_patch
+
+    monkeypatch.setattr(Group, "__init__", counted)
+    monkeypatch.setattr(chunks, "CHUNK_BYTES", 20_000)
+    assert groups_built(50) == groups_built(500)
+
+
+def test_below_their_feature_level_all_groups_are_in_the_first_portion_and_the_header() -> None:
+    stream = source_with_groups(20, 6, PAGED_GROUPS - 1).stored(b"a")
+    assert len(stream.portion(0, 1).groups) == 20
+    assert [*map(type, edits_between(stream.copy(), stream, 0, 0))] == [SetHeader]
 
 
 def test_a_patch_finds_producers_that_differ_only_in_their_ids() -> None:
