@@ -11,7 +11,7 @@ from functools import partial
 from redraft.commands import errors, parse
 from redraft.commands.blocking_calls import parse_blocking
 from redraft.commands.context import Context
-from redraft.commands.reservations import is_reserved, value_of_type
+from redraft.commands.reservations import is_reserved, missing_stream_error, value_of_type
 from redraft.commands.scopes import Footprint
 from redraft.commands.stream_arguments import parse_read
 from redraft.commands.table import command
@@ -41,7 +41,7 @@ def wait_skips(context: Context, argv: list[bytes]) -> int:
             if value is None and context.exists(key):
                 return 1
         elif not isinstance(value, Stream):
-            raise CommandError(errors.STREAM_GONE)
+            raise missing_stream_error(context, key)
         elif call.group not in value.groups:
             raise CommandError(errors.GROUP_GONE)
     return int(call.consumes and is_reserved(context, key, call, token, began_ms))

@@ -18,11 +18,14 @@ import enum
 from collections.abc import Iterator
 from itertools import chain, islice
 
+from redraft.commands import errors
 from redraft.commands.blocking_calls import BlockingCall, parse_blocking
 from redraft.commands.context import Context
 from redraft.commands.stream_arguments import strict_id
+from redraft.errors import CommandError
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.waiters import Waiter
+from redraft.levels import PAGED_GROUPS
 from redraft.values import codec
 from redraft.values.list import List
 from redraft.values.sorted_set import SortedSet
@@ -154,6 +157,16 @@ def value_of_type(context: Context, key: bytes, type_name: bytes, group: bytes |
     except ColdReadError:
         return None
     return value if value is not None and codec.type_name(value) == type_name else None
+
+
+def missing_stream_error(context: Context, key: bytes) -> CommandError:
+    """The reply, as in Redis 7.0, to a blocked XREADGROUP for which `value_of_type` has found no stream."""
+    try:
+        if context.level >= PAGED_GROUPS:
+            context.get(key)
+    except ColdReadError as error:
+        return CommandError(error.text)
+    return CommandError(errors.STREAM_GONE)
 
 
 def _id_for(call: BlockingCall, key: bytes) -> bytes:

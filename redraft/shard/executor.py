@@ -28,7 +28,7 @@ from random import Random
 from redraft.commands import errors
 from redraft.commands.command import Basis, Command, Handler, Kind, Reply
 from redraft.commands.context import STILL_WAITING, Context
-from redraft.commands.reservations import Action, QueueScan, value_of_type
+from redraft.commands.reservations import Action, QueueScan, missing_stream_error, value_of_type
 from redraft.commands.table import CommandTable
 from redraft.commands.tally import Tally
 from redraft.commands.traits import NAMES_WAITER
@@ -622,7 +622,7 @@ class Executor:
             if not waiter.needs_key:
                 return STILL_WAITING
             if not context.follows_redis_8():
-                return CommandError(errors.STREAM_GONE)
+                return missing_stream_error(context, key)
         command = self._table.lookup_logged(waiter.argv)
         handler = (self.event_emitter and self.event_emitter.maybe_handler(command)) or command.handler
         assert handler is not None

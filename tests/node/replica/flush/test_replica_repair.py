@@ -9,7 +9,10 @@ import pytest
 from redraft.error_codes import REPLICA_CORRUPT, VALUE_LOST
 from redraft.errors import CorruptDataError, DiskFullError
 from redraft.keyspace.cache.replacement import unload
+from redraft.node.replica.access.blocking import FOLLOW_MS
 from redraft.raft.log import Gap
+from redraft.values.pages.cache import NO_LIMIT
+from redraft.values.pages.page import BRANCH_MARK
 from redraft.values.pages.store import PAGE_PREFIX
 from support.cross_shard import A, B, run, sharded_fleet, start
 from support.fleet import Fleet, say
@@ -64,6 +67,59 @@ def test_a_command_that_needs_a_lost_value_fails_and_changes_nothing(line: str, 
         assert losses(replies) == ["lost", b"1", b"1", 1, "lost"]
         world.finish()
         world.restart()
+
+
+def woken_readers(layout: str, version: str, options: str, content: bytes) -> tuple[Fleet, list[Any]]:
+    """Wake the readers of three groups, while the leader's image lacks the leaves with some content."""
+    fleet = sharded_fleet(layout, paged_value_size=1, page_size=64, stream_node_max_entries=1, redis_version=version)
+    world, shard_ctx = fleet[1], fleet[1].node.shards[0]
+    run(fleet, *[f"XADD {A} {each} {'field' if each == 1 else 'f'} v" for each in range(1, 30)])
+    run(fleet, *[f"XGROUP CREATE {key} group{each} $ MKSTREAM" for key in (A, B) for each in range(6)])
+    run(fleet, f"XGROUP SETID {A} group3 0", f"XREADGROUP GROUP group3 owner STREAMS {A} >")
+    readers = []
+    for group in (1, 3, 5):
+        readers.append(start(fleet, f"XREADGROUP GROUP group{group} c BLOCK 0 {options}"))
+        fleet.pass_time(500)
+    shard_ctx.flusher.request()
+    shard_ctx.activate()
+    world.finish()
+    world.node.memory.value_cache.pages.unload(NO_LIMIT)
+    records = world.storages[shard_ctx.shard.group].records
+    for name, page in list(records.items()):
+        if name.startswith(PAGE_PREFIX) and content in page and not page.startswith(BRANCH_MARK):
+            del records[name]
+    start(fleet, f"XADD {A} 99 f v", node=2)
+    fleet.pass_time(500 if layout == "one node" else FOLLOW_MS + 2000)
+    return fleet, [reply for each in readers for reply in each.replies()]
+
+
+DELIVERY = [[A.encode(), [[b"99-0", [b"f", b"v"]]]]]
+
+
+@pytest.mark.parametrize("version", ["7.0.15", "auto"])
+@pytest.mark.parametrize(
+    ("options", "content", "expected"),
+    [
+        (f"STREAMS {A} >", b"group3", [DELIVERY, "lost", "lost"]),
+        (f"STREAMS {A} >", b"owner", [DELIVERY, "lost", "lost"]),
+        (f"STREAMS {A} {B} > >", b"group3", [DELIVERY] * 3),  # only the commit needs the row
+        (f"CLAIM 900000 STREAMS {A} {B} > >", b"field", ["lost"] * 3),
+    ],
+)
+def test_blocked_readers_are_answered_if_their_wake_up_meets_a_lost_page(
+    version: str, options: str, content: bytes, expected: list[Any]
+) -> None:
+    fleet, replies = woken_readers("one node", version, options, content)
+    assert losses(replies) == expected
+    assert losses(run(fleet, f"XLEN {A}", f"XLEN {B}")) == ["lost", 0]
+
+
+@pytest.mark.parametrize("content", [b"group3", b"owner"], ids=["row", "pending-entries"])
+def test_the_other_replicas_complete_a_wake_up_that_halts_the_leader(content: bytes) -> None:
+    fleet, (first, *others) = woken_readers("replicated", "auto", f"STREAMS {A} >", content)
+    assert (first, [str(each).split()[0] for each in others]) == (DELIVERY, ["UNKNOWN"] * 2)
+    summaries = run(fleet, *[f"XPENDING {A} group{each}" for each in (1, 3, 5)], node=2)
+    assert [each[0] for each in summaries] == [1, 30, 1]
 
 
 def test_a_script_that_renames_a_value_with_a_lost_page_does_not_lose_the_target() -> None:
