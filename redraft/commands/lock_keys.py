@@ -32,6 +32,7 @@ _POPS = {
 _MOVES = {"lmove", "blmove", "rpoplpush", "brpoplpush"}
 _ADD_NOTHING = {*_POPS, "del", "unlink", "redraft|receipt", "redraft|script", "redraft|pin-script"}
 _OTHER_TYPES = {"string", "bitmap", "hyperloglog", "hash", "set", "stream", "json", "scripting"}
+_STREAM_ENTRIES = {"xadd": 1, "xreadgroup": 0, "xack": 0, "xdel": 0, "xackdel": 0, "xtrim": 0}
 ANY_NUMBER = 1 << 40
 
 
@@ -75,9 +76,13 @@ def fed_by_run(command: Command, argvs: list[list[bytes]], database: int, writte
     return set() if command.name in _POPS else written
 
 
-def most_added(command: Command, argv: list[bytes]) -> int:
-    """An upper limit on the elements that a logged call adds to lists and sorted sets."""
-    if command.kind is not _WRITE or command.name in _ADD_NOTHING or command.group in _OTHER_TYPES:
+def most_served(call: Call, queues: dict[DbKey, bool]) -> int:
+    """An upper limit on the waiters of a lane that a logged call serves at these keys. True marks a stream."""
+    (command, argv, _), keys = call, keys_of([call])
+    written = queues.keys() if keys.is_whole else queues.keys() & keys.writes
+    if any(map(queues.__getitem__, written)):
+        return _STREAM_ENTRIES.get(command.name, ANY_NUMBER)
+    if not written or command.name in _ADD_NOTHING or command.group in _OTHER_TYPES:
         return 0
     if command.name in _MOVES:
         return 1

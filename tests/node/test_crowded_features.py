@@ -6,12 +6,12 @@ from itertools import count
 from unittest import mock
 
 import pytest
-from node.test_crowds import FEW, assert_same_costs, cluster
+from node.test_crowds import FEW, MANY, assert_same_costs, bytecodes, cluster
 
 from redraft.node.transactions.commit import coordinator
 from redraft.node.transactions.commit.lock_set import LockSet
 from redraft.server.web import local_panels
-from support.cross_shard import A, B, sharded_fleet, start
+from support.cross_shard import A, B, C, D, sharded_fleet, start
 from support.fleet import RAFT_TICK_MS, say
 from support.world import World
 
@@ -100,6 +100,23 @@ def test_waiting_operations_add_nothing_to_a_heartbeat():
 
     assert_same_costs(fleet, grow, [idle])
     assert len(fleet[1].node.transactions.coordinator.queue) >= 10 * FEW
+
+
+def test_operations_that_wait_add_nothing_to_a_transaction_on_other_keys():
+    fleet = with_held_keys()
+    client, costs = fleet[1].connect(), []
+    fleet[1].node.transactions.coordinator.pools.min_operations = 10 * MANY
+    fleet[1].node.stats.requests.begin = mock.Mock()  # the sampler takes every request while time stands still
+
+    def commit():
+        assert say(fleet, client, f"MSET {C} 1 {D} 1") == [b"OK"]
+
+    for added in 1, FEW, MANY - FEW:
+        growth(fleet, fleet[1], lambda: [f"MSET {A} 1 {B} 1"])(added)
+        fleet.pass_time(2 * RAFT_TICK_MS)
+        costs.append(bytecodes(fleet, commit))
+    assert len(fleet[1].node.transactions.coordinator.queue) == MANY
+    assert costs[2] < 1.025 * costs[1]
 
 
 def test_all_of_a_long_queue_is_dropped_when_its_clients_leave():

@@ -12,6 +12,7 @@ from itertools import accumulate, chain
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind, Role
+from redraft.commands.lock_keys import keys_of
 from redraft.commands.traits import EXECUTES_QUEUE, READS_LIBRARY, SELECTS
 from redraft.errors import CommandError
 from redraft.node.dispatch.transaction_plan import database_after
@@ -79,6 +80,14 @@ class CrossShardRequests:
         return is_expected and not session.is_internal and self.serves(session)
 
     # Pipelines.
+
+    def follows_own_commit(self, session: Session, argv: list[bytes]) -> bool:
+        """Whether a call is a script that would wait for its session's `pipelined_keys`. If it does so before it
+        becomes an operation, the commands that a multiplexing client sends meanwhile share its commit."""
+        command = session.maybe_command(self._node.table, argv)
+        if command is None or not (command.runs_script and command.accepts(len(argv))):
+            return False
+        return keys_of([(command, argv, session.database)]).uses(session.pipelined_keys or set())
 
     def submit_pipeline(
         self, session: Session, called: list[Command], argvs: list[list[bytes]], shards: list[int], size: int

@@ -166,6 +166,10 @@ class ShardRouter:
         self, session: Session, commands: list[list[bytes]], packed: bytes | None, permit: ReadPermit | None
     ) -> None:
         """Route a chunk that no single shard is known to take."""
+        if session.pipelined_keys and commands and self._cross_shard.follows_own_commit(session, commands[0]):
+            session.defer(commands)
+            self._registry.await_commits(session)
+            return
         leading, size = commands[:MAX_AT_ONCE], len(packed or b"")
         run = self._admission.admit_run(session, leading)
         if run is not None and self._cross_shard.submit_mergeable(session, run, commands):

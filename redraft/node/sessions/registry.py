@@ -343,6 +343,7 @@ class SessionRegistry:
     def on_commit_applied(self, session: Session, written: dict[GroupId, Index]) -> None:
         """Record the log indexes of an operation that was acknowledged earlier."""
         session.unapplied_commits -= 1
+        session.pipelined_keys = None
         for group, index in written.items():
             session.note_written(group, index)
         if session.blocked is _AWAITS_COMMITS and not session.unapplied_commits:

@@ -117,6 +117,7 @@ class Session:
         "parent",
         "parser",
         "permissions",
+        "pipelined_keys",
         "prefetched",
         "protocol",
         "reads_stale",
@@ -192,6 +193,8 @@ class Session:
         """The log index of the session's last acknowledged write in each shard, if recorded."""
         self.unapplied_commits = 0
         """The number of its acknowledged cross-shard operations that a shard has yet to apply."""
+        self.pipelined_keys: set[tuple[int, bytes]] | None = None
+        """The keys that the last of those writes, if the client has sent several commands at a time."""
         self.unconfirmed = 0
         """The number of its commands that later ones wait for (`peer_barrier`, `exec_undo`)."""
         self.shard_index = 0

@@ -282,8 +282,10 @@ class Pipeline(Operation):
                 recorder.record_rejected(unit.steps[0].command, unit.refusal.text)
         if self._postponed:
             self._units, self._postponed, self.map_version = self._postponed, [], 0
-        else:
-            self.respond(self.session, encoded)
+            return
+        if self.session.unapplied_commits == 1 and (len(encoded) > 1 or self.session.backlog):
+            self.session.pipelined_keys = self.keys.writes
+        self.respond(self.session, encoded)
 
     def _report_refused(self, unit: Unit) -> None:
         writes = unit.writes and not self.declares_no_writes

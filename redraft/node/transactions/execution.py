@@ -100,7 +100,7 @@ class Execution:
         self.seed = self._first_seed = seed
         self.unit: UnitState
         self._seeds_taken = 0
-        self.is_predicting = False
+        self.is_predicting, self.is_certain = False, True
         self.has_flushed_scripts = self.publishes = False
         self.stored_scripts: set[tuple[int, str]] = set()
         self.used: dict[int, Trial | RemoteShard] = {}
@@ -123,13 +123,13 @@ class Execution:
         """End the run."""
         for shard in self.used.values():
             shard.close()
-        for index, shard in self.used.items() if self._has_searched and self.is_predicting else ():
+        for index, shard in self.used.items() if self._has_searched and not self.is_certain else ():
             if isinstance(shard, Trial):
                 reindex_rolled_back(self.node.shards[index].shard.keyspace)
 
     def run_unit(self, state: UnitState, body: Callable[[], Reply]) -> Reply:
         """Run a unit and return its reply. Raises RunAborted, after setting `state.refusal` if the unit is refused."""
-        was_predicting, reply = self.is_predicting, None
+        was_certain, reply = self.is_certain, None
         self.unit = state
         self.seed += 1
         self._seeds_taken = 0
@@ -137,18 +137,20 @@ class Execution:
         try:
             reply = body()
         except RunAborted as abort:
-            if not self.is_predicting:
+            if self.is_certain:
                 if isinstance(abort, _Refused):
                     state.refusal = CommandError(abort.args[0])
                 raise
+            self.is_predicting = True
         except Exception as error:
             if depends_on_machine(error):
                 raise
-            if not self.is_predicting:
+            if self.is_certain:
                 log.exception("a cross-shard operation failed")
                 state.refusal = CommandError(INTERNAL_ERROR)
                 raise RunAborted from error
-        if self.is_predicting and not was_predicting:
+            self.is_predicting = True
+        if was_certain and not self.is_certain:
             self._count_probe(state)
         self._end_unit()
         return reply
@@ -203,11 +205,11 @@ class Execution:
     def _require(self, shard: int, keys: KeySet) -> None:
         """Check the locks for a script's call. Those of other calls are known in advance. Raises MissingLock."""
         discovered = self.unit.discovered = self.unit.discovered or Discovered()
-        if not self._coverage.require(discovered, shard, keys, is_certain=not self.is_predicting):
-            self.is_predicting = True
+        if not self._coverage.require(discovered, shard, keys, is_certain=self.is_certain):
+            self.is_certain = False
 
     def _require_all(self, shards: Sequence[int], keys: KeySet) -> None:
-        if not self.is_predicting:
+        if self.is_certain:
             self.unit.discovered = self.unit.discovered or Discovered()
             self.unit.discovered.shards.update(shards)
         for part in keys_by_shard(self._slot_map, keys, shards).items():
@@ -224,10 +226,11 @@ class Execution:
         if isinstance(target, Trial):
             pass
         elif target.predictions:
-            self.is_predicting = True
+            self.is_predicting, self.is_certain = True, False
             if not target.may_predict:
                 raise RunAborted
         else:
+            self.is_predicting |= not self.is_certain  # no log index tells what a probe of unlocked keys has seen
             took_ns, is_omitted = target.last_call()
             self._remote_ns += took_ns
             if is_omitted and not self._passes_reply:
@@ -245,7 +248,7 @@ class Execution:
         return self.seed + (self._seeds_taken << 64)
 
     def cancel_unit(self, text: str) -> NoReturn:
-        self.is_predicting = False
+        self.is_predicting, self.is_certain = False, True
         raise _Refused(text)
 
     def remote_shard(self, shard: int) -> RemoteShard | None:
@@ -312,7 +315,8 @@ class Execution:
         keys are looked up, and none emits `keymiss`."""
         if command.is_coordinated:
             self._has_searched = True
-            self._unit_searches += not self.is_predicting
+            self._unit_searches += self.is_certain
+            self.is_predicting |= not self.is_certain
         outer, parts = self.tally, self.tally.fresh()
         self.tally, self._spanning = parts, command
         try:

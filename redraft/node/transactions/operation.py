@@ -67,8 +67,8 @@ class Operation(ABC):
         self.weight = 1
         """The approximate cost, in small commands."""
         self.max_added, self.may_add_more = 0, True
-        """How many elements it is known to add to lists and sorted sets. If that may be too few, its weight serves as a
-        guess, which is checked where a lock depends on it (`Granted.is_limited`)."""
+        """How many elements it is known to add to keys with waiters. If that may be too few, its weight serves as a
+        guess, which is checked where a lock depends on it (`Granted.limited`)."""
         self.map_version = 0
         """The slot map version at the last `plan`."""
         self.on_write_failed: Callable[[Session], None] | None = None

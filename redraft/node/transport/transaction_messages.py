@@ -134,7 +134,7 @@ class Lock(LockMessage, frozen=True):
     """The records of each watcher's keys in this shard. Without any, only the leader's own count."""
     has_priority: bool = False
     max_added: int | None = None
-    """How many elements the transaction expects to add to lists and sorted sets, at most."""
+    """How many elements the transaction expects to add to keys with waiters, at most."""
 
 
 class Renew(LockMessage, frozen=True):
@@ -221,8 +221,9 @@ class Granted(LockMessage, frozen=True):
     awaited: set[DbKey] = set()
     """The locked keys from which a blocked cross-shard command is waiting to consume."""
     popped_ends: set[ListEnd] = set()
-    is_limited: bool = False
-    """Whether the lock suffices only within `Lock.max_added`, and without an extension."""
+    limited: dict[DbKey, bool] = {}
+    """The keys with waiters to which the lock permits adding only `Lock.max_added` elements in all. True marks a
+    stream, whose consumers other changes wake too."""
 
 
 class Waiting(LockMessage, frozen=True):
@@ -237,6 +238,8 @@ class Waiting(LockMessage, frozen=True):
     """Whether it is blocked only by keys that are reserved for waiters or starved requests."""
     is_paused: bool = False
     """Whether it waits for the end of a CLIENT PAUSE."""
+    is_next: bool = False
+    """Whether the transactions ahead of it are all committing."""
 
 
 class Contended(LockMessage, frozen=True):

@@ -450,6 +450,62 @@ def test_a_pop_locks_only_the_keys_of_the_waiters_that_it_may_affect(other, elem
     assert keys.names() == {(0, A.encode()), *[(0, own[number].encode()) for number in locked]}
 
 
+@pytest.mark.parametrize(
+    ("lines", "served", "most_locked"),
+    [
+        (
+            [f"EVAL redis.call([[RPUSH]],KEYS[1],1);redis.call([[MSET]],ARGV[1],1,KEYS[2],1) 2 {A} {B} {{{A}}}job"],
+            1,
+            30,
+        ),
+        ([f"EVAL redis.call([[RPUSH]],ARGV[1],1);redis.call([[SET]],KEYS[2],1) 2 {B} {C} {A}"], 1, 30),
+        (["MULTI", f"RENAME {B} {{{A}}}other", f"RPUSH {A} 1", "EXEC"], 1, 30),
+        ([f"RENAME {B} {A}"], 50, 70),
+    ],
+)
+def test_a_transaction_locks_the_part_of_a_crowd_that_it_may_serve(lines, served, most_locked):
+    fleet, own = sharded_fleet("one node"), [f"{{{A}}}{number}" for number in range(60)]
+    run(fleet, f"RPUSH {B}" + " x" * 50)
+    clients = [block(fleet, f"BLMOVE {A} {key} LEFT LEFT 0") for key in own]
+    with prepared(fleet, *lines):
+        locked = fleet[1].node.shards[0].locks.held()
+        assert {(0, key.encode()) for key in own[:served]} <= locked.writes
+        assert len(locked.names()) <= most_locked
+    assert [bool(each.replies()) for each in clients] == [True] * served + [False] * (60 - served)
+
+
+@pytest.mark.parametrize(
+    ("line", "served", "most_locked"),
+    [(f"XADD {A} * f v", 1, 20), (f"XACK {A} g 1", 0, 20), (f"DEL {A}", 40, 50), (f"XGROUP DESTROY {A} g", 40, 50)],
+)
+def test_a_transaction_locks_the_stream_consumers_that_it_may_serve(line, served, most_locked):
+    fleet, own = sharded_fleet("remote"), [f"{{{A}}}{number}" for number in range(40)]
+    run(fleet, *[f"XGROUP CREATE {key} g $ MKSTREAM" for key in (A, *own)])
+    clients = [block(fleet, f"XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS {A} {key} > >") for key in own]
+    with prepared(fleet, "MULTI", line, f"INCR {B}", "EXEC"):
+        locked = fleet[1].node.shards[0].locks.held().names()
+        assert {(0, key.encode()) for key in own[:served]} <= locked
+        assert len(locked) <= most_locked
+    assert [bool(each.replies()) for each in clients] == [True] * served + [False] * (40 - served)
+
+
+def test_a_pop_from_a_full_first_key_needs_no_other_shard():
+    fleet = sharded_fleet()
+    run(fleet, f"RPUSH {A} 1 2 3")
+    with prepared(fleet, f"RPUSH {B} x", f"RPUSH {C} x"):
+        assert run(fleet, f"BLPOP {A} {B} 0") == [[A.encode(), b"1"]]
+
+
+@pytest.mark.parametrize("has_other", [False, True])
+def test_a_pop_tries_all_keys_if_the_first_has_been_emptied(has_other):
+    fleet = sharded_fleet()
+    run(fleet, f"RPUSH {A} 1 2 3", f"SET {C} x", *[f"RPUSH {B} x"] * has_other)
+    with prepared(fleet, f"DEL {A} {C}"):
+        client = block(fleet, f"BLPOP {A} {B} {0.001 * has_other}")
+    run(fleet, f"RPUSH {B} y")
+    assert client.replies() == [[B.encode(), b"x" if has_other else b"y"]]
+
+
 def test_a_blocking_read_waits_for_a_prepared_transaction():
     fleet = sharded_fleet()
     run(fleet, f"XADD {B} 1 f v")

@@ -6,7 +6,7 @@ import pytest
 
 from redraft.node.transactions.participant.outcomes import Outcomes
 from redraft.slots import key_slot
-from support.cross_shard import A, B, prepared, run, sharded_fleet, start
+from support.cross_shard import A, B, C, D, prepared, run, sharded_fleet, start
 from support.fleet import deaf
 
 MSET = f"MSET {A} 1 {B} 1"
@@ -180,3 +180,23 @@ def test_a_queued_report_has_a_write_that_was_acknowledged_before_its_exec(fleet
         other.ask("EXEC")
         fleet.settle()
     assert other.replies()[-1] == [1]
+
+
+def test_scripts_that_arrive_behind_their_clients_commit_share_the_next(fleet):
+    line, statistics = f"EVAL {SCRIPT}", fleet[1].node.transactions.statistics
+    run(fleet, f"SCRIPT LOAD {SCRIPT.split()[0]}")
+    with prepared(fleet, line, line) as client:
+        assert client.replies() == [2, 4]
+        before = statistics.batches
+        for _ in range(3):
+            client.ask(line)
+            fleet.settle()
+    assert (client.replies(), statistics.batches - before) == ([6, 8, 10], 1)
+
+
+def test_a_script_on_other_keys_does_not_wait_for_its_clients_commit(fleet):
+    run(fleet, f"SCRIPT LOAD {SCRIPT.split()[0]}")
+    with prepared(fleet, *[f"EVAL {SCRIPT}"] * 2) as client:
+        client.ask(f"EVAL {SCRIPT.split()[0]} 2 {C} {D}")
+        fleet.settle()
+        assert client.replies() == [2, 4, 2]

@@ -33,6 +33,27 @@ def locked_writes(driver: Driver) -> None:
         expect(driver.call(3, "MGET", first, second), [b"%d" % len(requests), b"1"], "an update is lost")
 
 
+def unlocked_reads(driver: Driver) -> None:
+    """A script has run on undeclared keys of a follower's replica. One changes before it is locked, or is prepared."""
+    body = "redis.call('GET', ARGV[1]) return redis.call('SET', ARGV[2], redis.call('GET', ARGV[2]) + 1)"
+    for is_prepared in False, True:
+        first, second, read, counter, other = driver.keys(1, 2, 1, 1, 2)
+        driver.call(1, "SET", counter, 0)
+        command = "EVAL", body, 2, first, second, read, counter
+        if is_prepared:
+            driver.send(COORDINATOR, *transaction(counter, other))
+            with driver.holding(PREPARED):
+                request = driver.send(3, command)
+                driver.run(30)
+        else:
+            request = driver.send(COORDINATOR, command)
+            driver.at(GRANTED, lambda: None)
+            with driver.holding(("Lock", COORDINATOR, 1)):
+                driver.call(1, "INCR", counter)
+        request.result()
+        expect(driver.call(1, "GET", counter), b"2", "an update is lost")
+
+
 def pending_writes(driver: Driver) -> None:
     """A lock waits for a write that is still being replicated."""
     for kind, holder in product(KEYED, (script, whole_shards)):

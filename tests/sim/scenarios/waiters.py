@@ -194,16 +194,21 @@ def linked_crowd(driver: Driver) -> None:
     """A transaction locks only some keys of a crowd of moves. Nobody may come between it and the waiters it serves."""
     random = driver.random
     for _ in range(3):
-        source, second, *own = driver.keys(1, 2, *[1] * 14)
+        source, second, *own = driver.keys(1, 2, *[1] * 34)
         for each in own:
             driver.send(1, ("BLMOVE", source, each, "LEFT", "RIGHT", 5))
             driver.run(5)
-        failing, count = random.choice((0, 3)), random.choice((1, 2, 6))
-        for each in own[:failing]:
-            driver.call(1, "SET", each, "x")
+        failing, count = random.choice((0, 3, 24)), random.choice((1, 2, 6))
+        is_script, spoiling = random.random() < 0.5, [("SET", each, "x") for each in own[:failing]]
+        while spoiling and not is_script:
+            driver.call(1, *spoiling.pop())
         last, following = own[failing + count - 1 :][:2]
         for held, racing, destination in ((source, *"x" * count), last, last), ((following, "x"), source, following):
-            holder = driver.send(COORDINATOR, *in_multi([("RPUSH", *held), ("INCR", second)]))
+            commands = [*spoiling, ("RPUSH", *held), ("INCR", second)]
+            script = ";".join([f"redis.call{each!r}" for each in commands])
+            holder = driver.send(
+                COORDINATOR, *([("EVAL", script, 2, held[0], second)] if is_script else in_multi(commands))
+            )
             with driver.holding(PREPARED):
                 push = driver.send(1, ("RPUSH", racing, "y"))
                 driver.run(30)
@@ -211,6 +216,30 @@ def linked_crowd(driver: Driver) -> None:
             push.wait()
             expect(driver.call(1, "LRANGE", destination, 0, -1), [b"x", b"y"], "a write overtakes a prepared one")
         driver.call(1, "RPUSH", source, *own)
+
+
+def linked_consumers(driver: Driver) -> None:
+    """A crowd reads a shared stream and one of its own each. Those that a prepared transaction serves wait for it."""
+    for rewound, rewinds, added in (0, 0, driver.random.choice((1, 12))), (0, 20, 1), (2, 0, 1):
+        shared, second, *own = driver.keys(1, 2, *[1] * 30)
+        entry, rewind = ("XADD", shared, "*", "f", "v"), ("XGROUP", "SETID", shared, "g", 0)
+        groups = [("XGROUP", "CREATE", key, "g", "$", "MKSTREAM") for key in (shared, *own)]
+        driver.send(1, *[entry] * (rewound + rewinds), *groups).result()
+        read, readers = ("XREADGROUP", "GROUP", "g", "c", "COUNT", 1, "BLOCK", 0, "STREAMS", shared), []
+        for key in own:
+            readers.append(driver.send(1, (*read, key, ">", ">")))
+            driver.run(5)
+        if rewound:
+            driver.call(1, *rewind)
+        commands, served = [rewind] * bool(rewinds) + [entry] * added, rewound + rewinds + added
+        holder = driver.send(COORDINATOR, *in_multi([*commands, ("INCR", second)]))
+        with driver.holding(PREPARED):
+            writers = [driver.send(1, ("XADD", key, "*", "f", "v")) for key in own]
+            driver.run(30)
+        for request in holder, *writers:
+            request.result()
+        sources = [each.result()[0][0].decode() for each in readers]
+        expect(sources, [shared] * served + own[served:], "a write overtakes a prepared one")
 
 
 def promised_waiter(driver: Driver) -> None:

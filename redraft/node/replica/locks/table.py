@@ -66,11 +66,11 @@ class KeyLock(msgspec.Struct, eq=False):
     is_read_only: bool = False
     """Whether its commands change no data."""
     max_added: int | None = None
-    """How many elements the transaction expects to add to lists and sorted sets, at most."""
+    """How many elements the transaction expects to add to keys with waiters, at most."""
     is_limited: bool = False
     """Whether it lacks the keys of the blocked commands that further elements or keys would concern."""
     written: set[DbKey] | None = None
-    """Its exclusive keys without those of blocked commands."""
+    """Its exclusive keys and those of the lock that it extends, without the keys of blocked commands."""
     extends: KeyLock | None = None
     """The lock to which the keys are added."""
     denied: set[DbKey] = set()
@@ -441,7 +441,8 @@ class LockTable:
         """Add the keys that the shard's state makes necessary."""
         keys = request.keys
         if self._shard.keyspace.waiters.by_token:
-            request.written = {*keys.writes} if request.written is None else request.written
+            if request.written is None:
+                request.written = keys.writes.union((request.extends and request.extends.written) or ())
             request.is_limited = self.waiter_keys.add_linked(keys, request.written, request.max_added)
         if request.extends is not None or INDEXES in keys.reads or INDEXES in keys.writes:
             self._add_prefixes(request)
@@ -501,6 +502,8 @@ class LockTable:
             self.holders[request] = None
         else:
             request.extends.keys.update(request.keys)
+            request.extends.written = request.written or request.extends.written
+            request.extends.is_limited |= request.is_limited
 
     def check(self) -> None:
         """Assert the invariants."""

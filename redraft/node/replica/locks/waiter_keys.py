@@ -8,21 +8,24 @@ moment that it has data until that command has run.
 from __future__ import annotations
 
 from collections import Counter
-from itertools import product
+from itertools import islice, product
 from typing import NamedTuple
 
 from redraft.commands.blocking_calls import parse_blocking
 from redraft.commands.lock_keys import keys_of
 from redraft.commands.table import CommandTable
 from redraft.keyspace.cold.marker import Cold
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.key_set import KeySet
-from redraft.keyspace.waiters import DbKey, ListEnd, Waiter, Waiters
+from redraft.keyspace.waiters import MAX_SHORT_LANE, DbKey, Lane, ListEnd, Waiter, Waiters
+from redraft.levels import SHARED_WAITS
 from redraft.node.replica.locks.linked_keys import Group, LinkedKeys, count_down
 from redraft.shard.shard import Shard
 from redraft.values import codec
 from redraft.values.list import List
 from redraft.values.sorted_set import SortedSet
 from redraft.values.stream import Stream
+from redraft.values.stream_node import MAX_ID
 from redraft.values.value import AnyValue
 
 MAX_EXAMINED_KEYS = 16
@@ -44,6 +47,7 @@ class _Usage(NamedTuple):
     sources: frozenset[DbKey] = frozenset()
     targets: frozenset[DbKey] = frozenset()
     ends: frozenset[ListEnd] = frozenset()
+    streams: frozenset[DbKey] = frozenset()
 
 
 class WaiterKeys:
@@ -63,6 +67,8 @@ class WaiterKeys:
         self._links = LinkedKeys()
         self._targets: dict[DbKey, Counter[DbKey]] = {}
         """The keys that a waiter may change when it is served from another, each with those sources."""
+        self._streams: Counter[DbKey] = Counter()
+        """The keys of XREADGROUP waiters without CLAIM."""
         self._end_counts: Counter[ListEnd] = Counter()
         self.popped_ends: set[ListEnd] = set()
         """Where a push would change what a cross-shard waiter gets, as of the last call of `awaited`."""
@@ -90,7 +96,7 @@ class WaiterKeys:
         """Add the keys that are linked to these. A pop does not change its other sources, which are empty.
 
         Returns True if it has added only the part of a crowd's keys that a transaction needs which adds no more than
-        `max_added` elements to the `written` lists and sorted sets, and uses no further key.
+        `max_added` elements to the `written` keys, and uses no further key.
         """
         self._refresh()
         size = max(map(len, self._links.components(names := keys.names())), default=0)
@@ -104,15 +110,19 @@ class WaiterKeys:
             return True
         keys.reads = self.linked(keys.reads)
         if (linked := self.linked(keys.writes)) is not keys.writes:
-            keys.writes |= self._targets.keys() & linked
+            keys.writes |= self._targets.keys() & linked | self._streams.keys() & linked
             keys.reads |= linked - keys.writes
         return False
 
+    def queues_among(self, keys: set[DbKey]) -> dict[DbKey, bool]:
+        """Those of these keys that have waiters, each with whether some of them consume a stream."""
+        return {key: key in self._streams for key in sorted(self._shard.keyspace.waiters.by_key.keys() & keys)}
+
     def _maybe_needed(self, names: set[DbKey], written: set[DbKey], max_added: int) -> KeySet | None:
         """The keys of the waiters that a transaction may serve, and the sources of the moves to its keys. None if a
-        waiter reads streams or may serve another, or if all linked keys are quicker to list."""
+        waiter may serve another or change another stream, or if all linked keys are quicker to list."""
         by_key, needed = self._shard.keyspace.waiters.by_key, KeySet()
-        values = [*map(self._peek, queues := by_key.keys() & written)]
+        values = [*map(self.peek, queues := by_key.keys() & written)]
         if any(isinstance(each, Cold) for each in values):
             return None
         supply = max_added + sum([len(each) for each in values if isinstance(each, List | SortedSet)])
@@ -121,9 +131,11 @@ class WaiterKeys:
             for lane, places in by_key[db_key].items() if len(component) > 1 else ():
                 if lane.are_placeholders or (lane.after is not None and not max_added):
                     continue
-                if lane.type_name == Stream.type_name:
-                    return None
                 left = supply
+                if lane.type_name == Stream.type_name:
+                    if (unread := self._maybe_unread(db_key, lane, len(places))) is None:
+                        return None
+                    left = max_added + unread + MAX_SHORT_LANE + 1  # so many more may be retried in vain
                 for position, (_, _, waiter) in enumerate(places):
                     if not left:
                         break
@@ -139,15 +151,39 @@ class WaiterKeys:
         sources = set[DbKey]().union(*map(self._targets.__getitem__, self._targets.keys() & (names | needed.names())))
         if by_key.keys() & needed.writes or self._targets.keys() & sources:
             return None
+        if not all(map(self._is_settled, self._streams.keys() & (names | needed.names()))):
+            return None
         return KeySet((needed.reads | sources) - needed.writes, needed.writes)
 
-    def _peek(self, db_key: DbKey) -> AnyValue | Cold | None:
+    def _is_settled(self, db_key: DbKey) -> bool:
+        """Whether a stream stays as it is when one of its consumers is served from another. That would delete it if it
+        has expired, or read what XGROUP SETID has left, unless it has placeholders (`Context.may_retry`)."""
+        waiters, database = self._shard.keyspace.waiters, self._shard.keyspace.databases.get(db_key[0])
+        if database is None or database.deadlines.any_of([db_key[1]]):
+            return False
+        lanes = () if db_key in waiters.placeholder_counts else waiters.by_key[db_key]
+        return all(lane.group is None or self._maybe_unread(db_key, lane, 1) == 0 for lane in lanes)
+
+    def _maybe_unread(self, db_key: DbKey, lane: Lane, limit: int) -> int | None:
+        """Count the new entries for a lane of consumers, up to a limit. None if that does not bound those served."""
+        stream, lanes = self.peek(db_key), self._shard.keyspace.waiters.by_key[db_key]
+        is_bounded = lane.claim_ms is None and len(lanes) <= MAX_SMALL_COMPONENT and self._table.level >= SHARED_WAITS
+        if not (is_bounded and isinstance(stream, Stream) and lane.group is not None):
+            return None
+        try:
+            group = stream.groups.get(lane.group)
+            return None if group is None else len([*islice(stream.walk(group.last_id + 1, MAX_ID), limit)])
+        except ColdReadError:
+            return None
+
+    def peek(self, db_key: DbKey) -> AnyValue | Cold | None:
+        """A key's value even if it has expired, without reading from disk."""
         if (database := self._shard.keyspace.databases.get(db_key[0])) is None:
             return None
         return stored if isinstance(stored := database.stored(db_key[1]), Cold) else database.peek(db_key[1])
 
     def _have_type(self, keys: frozenset[DbKey], type_name: bytes) -> bool:
-        values = [each for each in map(self._peek, keys) if each is not None]
+        values = [each for each in map(self.peek, keys) if each is not None]
         return all(not isinstance(each, Cold) and codec.type_name(each) == type_name for each in values)
 
     def may_change(self, key: DbKey) -> bool:
@@ -211,6 +247,8 @@ class WaiterKeys:
     def _usage_of(self, waiter: Waiter) -> _Usage:
         sources = frozenset(source_keys(waiter))
         if not waiter.node:
+            if waiter.needs_key and parse_blocking(waiter.argv).claim_ms is None:
+                return _Usage(Group(sources, False), sources, streams=sources)
             keys = frozenset(keys_of([(self._table.lookup_logged(waiter.argv), waiter.argv, waiter.database)]).names())
             return _Usage(Group(keys, False), sources, keys if waiter.needs_key else keys - sources)
         if not (call := parse_blocking(waiter.argv)).consumes:
@@ -223,6 +261,8 @@ class WaiterKeys:
         self._links.add(usage.group)
         for target in usage.targets:
             self._targets.setdefault(target, Counter()).update(usage.sources)
+        if usage.streams:
+            self._streams.update(usage.streams)
         if usage.ends:
             self._end_counts.update(usage.ends)
             self.popped_ends |= usage.ends
@@ -233,5 +273,7 @@ class WaiterKeys:
             count_down(self._targets[target], usage.sources)
             if not self._targets[target]:
                 del self._targets[target]
+        if usage.streams:
+            count_down(self._streams, usage.streams)
         unused = count_down(self._end_counts, usage.ends)
         self.popped_ends -= unused

@@ -76,6 +76,8 @@ class TryOperation(Operation):
         self._destinations = {wait: wait.call.destination for wait in moves}
         """Those that it locks. They are fixed here, since `plan` may be called again while the locks are held."""
         self.max_added, self.may_add_more = len(self._destinations), False
+        self.only_first_key = False
+        """Whether it locks and tries no other key. If that has nothing, a full try follows."""
         self.must_divide = False
         """Whether a refusal may concern only some of the destinations."""
         self.timer: Timer | None = None
@@ -105,6 +107,7 @@ class TryOperation(Operation):
     def plan(self, slot_map: SlotMap) -> None:
         group = self.group
         keys = () if self._is_void() else (*group.call.keys, *self._destinations.values())
+        keys = keys[:1] if self.only_first_key else keys
         self.shards = {slot_map.owners[key_slot(key)] for key in keys}
         self.keys = KeySet(writes={(group.database, key) for key in keys})  # it changes their waiters
 
@@ -131,7 +134,7 @@ class TryOperation(Operation):
             if wait.is_cancelled:
                 continue
             reply = state.refusal or execution.run_unit(state, partial(self._try, execution, wait))
-            if reply is NO_REPLY or reply is None:  # None ends a prediction, or the locked destinations
+            if reply is NO_REPLY or reply is None:  # None ends a prediction, or the locked keys
                 break
             replies[wait] = reply
         else:
@@ -174,6 +177,8 @@ class TryOperation(Operation):
                 if reply is not NO_REPLY and not self._ignores(calls, call, index, reply):
                     self._popped_from.add(shard)
                     return reply
+            if self.only_first_key:
+                return None
             self._empty.add(key)
         return NO_REPLY
 

@@ -41,6 +41,8 @@ from redraft.node.transport.transaction_messages import TransactionMessage, Wake
 from redraft.resp.encoder import encode
 from redraft.resp.reply import NIL_ARRAY
 from redraft.slots import key_slot
+from redraft.values.list import List
+from redraft.values.sorted_set import SortedSet
 
 TRIES_PER_TICK = 32
 OVERDUE_TIMEOUTS = 2
@@ -130,7 +132,19 @@ class CrossShardWaits:
         if group.signature is not None and self._starting.setdefault(group.signature, group) is not group:
             self._next[group.signature] = group
         else:
-            self._try(group)
+            self._try(group, only_first_key=self._expects_first_key(group))
+
+    def _expects_first_key(self, group: WaitGroup) -> bool:
+        """Whether one key seems to serve all of a new group's pops, even if the local replica lacks the last one."""
+        call, key = group.call, group.call.keys[0]
+        if call.reads_streams or call.has_destination or group.signature is None or group.signature in self._latest:
+            return False
+        if (index := self._node.slot_map.owners[key_slot(key)]) >= len(self._node.shards):
+            return False
+        value = self._node.shards[index].locks.waiter_keys.peek((group.database, key))
+        if not isinstance(value, List | SortedSet) or len(value) <= len(group.waits) * call.demand:
+            return False
+        return all(wait.call.keys[0] == key for wait in group.waits)
 
     def is_popping(self, session: Session) -> bool:
         """Whether a pop for a session is being committed, so that its wait can no longer be ended."""
@@ -156,11 +170,12 @@ class CrossShardWaits:
                 group.stale_shards.add(ALL_SHARDS)
                 self._try(group)
 
-    def _try(self, group: WaitGroup, *, is_urgent: bool = False) -> None:
+    def _try(self, group: WaitGroup, *, is_urgent: bool = False, only_first_key: bool = False) -> None:
         if group.operation is not None:
             return
         ahead = None if group.began_ms else self._latest.get(group.signature)
         group.operation = operation = TryOperation(self._session, group, ahead, self._node.id, self._on_tried)
+        operation.only_first_key = only_first_key
         if is_urgent:
             self._admission.add(operation)
         else:

@@ -12,7 +12,7 @@ from typing import NoReturn
 from msgspec import structs
 
 from redraft.commands.command import Command, Kind
-from redraft.commands.lock_keys import ANY_NUMBER, most_added
+from redraft.commands.lock_keys import ANY_NUMBER, most_served
 from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
 from redraft.keyspace.reply_cache import Record, RequestId
@@ -37,6 +37,7 @@ from redraft.node.transactions.execution import Execution
 from redraft.node.transactions.messenger import LocalSubmits
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.recorded_replies import split_recorded
+from redraft.node.transactions.sections import calls_of
 from redraft.node.transport.transaction_messages import (
     NEEDS_SPECULATION,
     Decide,
@@ -49,7 +50,6 @@ from redraft.node.transport.transaction_messages import (
     Vote,
     Waiting,
 )
-from redraft.shard.cold_keys import command_of
 
 MAX_BATCH_WEIGHT = 4000
 """No more operations start together at this weight: a few time slices of work, or 4 MB."""
@@ -386,11 +386,10 @@ class Attempt:
         """Raise RestartError if the batch may serve blocked commands whose keys it has not locked."""
         if not (unsure := [each for each in self.operations if each.may_add_more]):
             return
-        added = ANY_NUMBER if self.locks.is_extended else 0
+        added, table = 0, self._env.node.table
         for shard, grant in self.locks.grants.items():
-            sections = execution.effects.get(shard, []) + partition.sections.get(shard, []) if grant.is_limited else ()
-            calls = [(command_of(self._env.node.table, argv), argv) for each in sections for argv in each.commands]
-            added = max(added, sum([most_added(command, argv) for command, argv in calls if command is not None]))
+            sections = execution.effects.get(shard, []) + partition.sections.get(shard, []) if grant.limited else []
+            added = max(added, sum([most_served(call, grant.limited) for call in calls_of(table, sections)]))
         if added > self.locks.max_added:
             for each in unsure:
                 each.max_added += ANY_NUMBER if added >= ANY_NUMBER else added // len(unsure) + 1

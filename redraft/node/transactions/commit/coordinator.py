@@ -52,14 +52,14 @@ class Coordinator:
         self._map_version = env.slot_map.version
         self._examined = 0
         """The number of leading operations in the queue that cannot start until something changes."""
-        self._taken = KeySet()
+        self._queued, self._taken = KeySet(), KeySet()
         """The keys of those operations and of the attempts, for which later operations wait."""
         self._obstacles: dict[Hashable, KeySet] = {}
         """By kind of operation, the keys for which a stuck attempt is waiting."""
         self._unpooled = KeySet()
         """The keys of the waiting operations that cannot join a pool. Later pools must not overtake them."""
-        self._behind_pools, self._next_pools = 0, KeySet()
-        """The number and the keys of those that wait for the end of a pool."""
+        self._awaited = KeySet()
+        """The keys of those that the end of an attempt other than a pool may let start."""
         self._ticks = 0
         self._waits: object = None
         """What the attempts were waiting for at the last `_follow_waits`."""
@@ -135,10 +135,10 @@ class Coordinator:
                         self._delay([each for each in end.value if each.is_delayed])
                     examined = self._examined
                     self.reconsider()
-                    if 0 < examined == self._behind_pools and not (attempt.is_pool or end.value):
+                    is_plain = attempt.locks_keys and not (attempt.is_pool or end.value)
+                    if examined and is_plain and not attempt.locks.keys.conflicts(self._awaited):
                         self._examined = examined  # none of them has waited for this attempt
                         self._find_taken()
-                        self._taken.update(self._next_pools)
 
     def _delay(self, operations: list[Operation]) -> None:
         node = self._env.node
@@ -206,8 +206,7 @@ class Coordinator:
         slot_map, outages = self._env.slot_map, self._env.availability.outages
         if not self._examined:
             self._find_taken()
-            if self._behind_pools or self._unpooled.writes or self._unpooled.reads:
-                self._behind_pools, self._next_pools, self._unpooled = 0, KeySet(), KeySet()
+            self._queued, self._unpooled, self._awaited = KeySet(), KeySet(), KeySet()
             if self.attempts or len(operations) > 1:
                 for attempt in self.pools.review(operations, self.attempts.values()):
                     attempt.must_restart, self._runnable[attempt.id] = True, None
@@ -243,28 +242,34 @@ class Coordinator:
         keys = operation.keys
         if operation.serves_waiter:  # the others may be waiting for it
             rivals = [each for each in self.attempts.values() if each.operations[0].serves_waiter and not each.is_stuck]
-            return any(keys.conflicts(each.locks.keys) for each in rivals)
+            if must_wait := any(keys.conflicts(each.locks.keys) for each in rivals):
+                self._awaited.update(keys)
+            return must_wait
         if operation.feeds_waiter:  # it goes first at the leader
             return False
         if self.pools.hot and not operation.is_pooled:
             self.pools.admit(operation)
         is_behind_stuck = self._obstacles and keys.conflicts(self._obstacles.get(operation.kind, KeySet()))
         if is_behind_stuck and not self._env.messenger.is_late(operation.queued_ticks):  # later ones overtake it
+            self._awaited.update(keys)
             return True
+        is_behind_pool = operation.is_pooled and operation.kind in self.pools.running
         if operation.is_pooled:
-            must_wait = operation.kind in self.pools.running or self._taken.is_whole or keys.conflicts(self._unpooled)
+            must_wait = is_behind_pool or self._has_whole_lock() or keys.conflicts(self._unpooled)
         else:
-            must_wait = keys.conflicts(self._taken)
+            must_wait = keys.conflicts(self._taken) or (bool(self._examined) and keys.conflicts(self._queued))
         if must_wait:
-            self._taken.update(keys)
+            self._queued.update(keys)
             # A wait for the client's own last commit, or for a cut, is no sign of contention.
-            operation.has_waited |= not (operation.session.unapplied_commits or self._taken.is_whole)
-            if operation.is_pooled and operation.kind in self.pools.running:
-                self._next_pools.update(keys)
-                self._behind_pools += 1
-            elif not (operation.is_pooled or operation.may_be_pooled):
+            operation.has_waited |= not (operation.session.unapplied_commits or self._has_whole_lock())
+            if not is_behind_pool:
+                self._awaited.update(keys)
+            if not (operation.is_pooled or operation.may_be_pooled):
                 self._unpooled.update(keys)
         return must_wait
+
+    def _has_whole_lock(self) -> bool:
+        return self._taken.is_whole or self._queued.is_whole
 
     def tick(self) -> None:
         """Enforce timeouts. Called once per heartbeat interval."""

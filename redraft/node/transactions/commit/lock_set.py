@@ -4,7 +4,8 @@ Invariant: while it waits for a shard, it holds no lock in a higher-numbered sha
 want. While that wait may be long, this applies to all other shards.
 
 An attempt that locks every shard would thus get busy shards one by one. With *priority* it keeps its locks, and those
-in its way give up theirs. Both exceptions end after a time, so progress depends only on the invariant.
+in its way give up theirs. A pool that is next in line keeps its locks too. These exceptions end after a time, so
+progress depends only on the invariant.
 """
 
 from __future__ import annotations
@@ -35,6 +36,8 @@ from redraft.node.transport.transaction_messages import (
 )
 
 RESERVED_TICKS = 2
+NEXT_POOL_TICKS = 4
+"""For this long after a pool has become next in line, it keeps its locks whatever their order."""
 
 
 class Claim(msgspec.Struct):
@@ -67,13 +70,15 @@ class LockSet:
         self._operations = operations
         self.ticks = self._reserved_ticks()
         self._has_met_reservation = self._is_starved = False
+        self._queues_at_lowest = operations[0].is_pooled
+        self._ordered_from_tick = 0
         self._is_read_only, self._is_speculative, self._feeds_waiter = True, False, False
         self._watched = [each.watched for each in operations if each.watched]
         self.keys = KeySet()
         """The keys that it has or waits for. Names that belong to no slot are locked in each of its shards."""
         self.max_added = 0
-        self.is_limited = self.is_extended = False
-        """Whether any grant was `Granted.is_limited`, and whether `extend` was called."""
+        self.is_limited = False
+        """Whether any grant has had `limited` keys."""
         for operation in operations:
             self.max_added += operation.max_added + operation.may_add_more * operation.weight
             self.keys.update(operation.keys)
@@ -94,16 +99,16 @@ class LockSet:
         """The shards whose request failed or whose lock has ended unexpectedly."""
 
     def want(self, shards: set[int]) -> None:
-        """Request the locks in further shards. Pools conflict in every shard, so they queue only at the lowest."""
+        """Request the locks in further shards. Pools conflict in every shard, so they queue only at the lowest until
+        they are next there."""
         for shard, keys in keys_by_shard(self._env.slot_map, self.keys, sorted(shards - self._wanted.keys())).items():
             self._wanted[shard] = keys
-            if not (self._operations[0].is_pooled and self.claims):
+            if not (self._queues_at_lowest and self.claims):
                 self._request(shard, keys)
 
     def extend(self, keys: KeySet, shards: set[int], *, keeps_time: bool) -> None:
         """Request those of these keys that are free. Waiting for the others could deadlock."""
         added = set[DbKey]() if self.grants.keys() <= shards else keys.without(self.keys).names()
-        self.is_extended = True
         self._incomplete = {name for name in added if name[0] < 0}
         keys.update(KeySet(*({name for name in names if name[0] < 0} for names in (self.keys.reads, self.keys.writes))))
         self.extending = keys_by_shard(self._env.slot_map, keys, sorted(shards))
@@ -126,7 +131,7 @@ class LockSet:
             keys if self._locks_keys else None, self._transaction_id, self._serves_waiter,
             may_wait=shard not in self.extending, extends=extends, keeps_time=keeps_time,
             feeds_waiter=self._feeds_waiter, watch_records=watchers, has_priority=self._has_priority,
-            max_added=None if self.is_extended or self.max_added >= ANY_NUMBER else self.max_added,
+            max_added=None if self.max_added >= ANY_NUMBER else self.max_added,
         )  # fmt: skip
         self._messenger.send(claim.leader, lock)
 
@@ -146,13 +151,16 @@ class LockSet:
         if preempted := [shard for shard in self.grants if self.claims[shard].is_preempted]:
             self.release(preempted)
             missing = sorted(missing + preempted)
-        if self._keeps_order:
+        if self._keeps_order and self.ticks >= self._ordered_from_tick:
             self.release([shard for shard in self.grants if shard > missing[0] and self.claims[shard].is_contended])
         if missing[0] not in self.claims:
-            for shard in missing:
-                if shard not in self.claims:
-                    self._request(shard, self._wanted[shard])
+            self._request_rest()
         return False
+
+    def _request_rest(self) -> None:
+        self._queues_at_lowest = False
+        for shard in sorted(self._wanted.keys() - self.claims.keys() - self.grants.keys()):
+            self._request(shard, self._wanted[shard])
 
     def _is_blocked(self, claim: Claim) -> bool:
         if shard_index_of(claim.group) in self.grants:
@@ -230,7 +238,7 @@ class LockSet:
                 self._on_extended(shard, message)
             else:
                 self.grants[shard] = message
-                self.is_limited |= message.is_limited
+            self.is_limited |= bool(message.limited)
         elif isinstance(message, Contended):
             claim.is_contended = True
             if message.preempts:
@@ -238,6 +246,9 @@ class LockSet:
         elif isinstance(message, Waiting):
             claim.waiting = message
             self._has_met_reservation |= message.is_reserved
+            if message.is_next and self._queues_at_lowest:
+                self._ordered_from_tick = self.ticks + NEXT_POOL_TICKS
+                self._request_rest()
         elif isinstance(message, Granted | Revoked):
             self.lose([shard])
 
@@ -259,6 +270,7 @@ class LockSet:
                 watches=earlier.watches,
                 awaited=earlier.awaited | grant.awaited,
                 popped_ends=earlier.popped_ends | grant.popped_ends,
+                limited=earlier.limited | grant.limited,
             )
         elif any(database < 0 for database, _ in grant.denied):  # the shard as a whole, or its library
             self.release([shard])

@@ -18,8 +18,8 @@ from redraft.node.transactions.operation import Operation
 
 MIN_OPERATIONS, MIN_KEYS = 8, 24
 """Pooling begins when this many operations wait, with this many keys in all. It ends at half of either."""
-FEW_NODES, SCATTERED_FACTOR = 3, 10
-"""With more nodes, it takes this many times the operations, unless a third of their keys are repeats. The pools of
+FEW_NODES, SCATTERED_FACTOR = 3, 8
+"""With more nodes, it takes this many times the operations, unless a quarter of them write one key. The pools of
 all nodes run one at a time, so small ones complete less than the concurrent transactions that they replace."""
 REGROUP_TICKS = 3
 HOT_KEYS_FACTOR = 8
@@ -70,11 +70,10 @@ class Pools:
     def _are_many(self, operations: list[Operation], share: float = 1) -> bool:
         if len(operations) < self.min_operations * share:
             return False
-        uses = sum([_size(each.keys) for each in operations])
         if self._count_nodes() <= FEW_NODES or len(operations) >= SCATTERED_FACTOR * self.min_operations * share:
-            return uses >= self.min_keys * share
-        repeats = uses - len({name for each in operations for name in each.keys.names()})
-        return 3 * repeats >= uses * share
+            return sum([_size(each.keys) for each in operations]) >= self.min_keys * share
+        hottest = max(Counter(chain.from_iterable([each.keys.writes for each in operations])).values(), default=0)
+        return hottest >= share * max(self.min_operations, len(operations) / 4)
 
     def admit(self, operation: Operation) -> None:
         """Pool a queued operation if it uses a hot key."""

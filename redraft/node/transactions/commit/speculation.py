@@ -91,7 +91,8 @@ class Speculation:
             if not all(each.may_guess_shards for each in speculative):
                 coverage.shards &= coverage.needed_shards | locks.grants.keys()
             if coverage.needed_shards or (coverage.shards and not self._has_guessed):
-                if (yield from self._extend(coverage)) and not (execution.is_predicting or self._postpone()):
+                is_unchanged = yield from self._extend(coverage)
+                if is_unchanged and not execution.is_predicting and coverage.confirm() and not self._postpone():
                     return execution
             elif execution.is_predicting:
                 yield from self._probe(execution)

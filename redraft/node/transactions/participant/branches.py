@@ -6,7 +6,9 @@ Invariant: a branch that has submitted its commands keeps its lock until their o
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import product
+from functools import partial
+from itertools import product, takewhile
+from operator import is_not
 
 import msgspec
 
@@ -104,7 +106,10 @@ class Branches:
             lock.transaction_id = request.transaction_id
             branch = self.by_ticket[sender, request.ticket] = Branch(sender, request, lock, lock)
         elif (held := self.by_ticket.get((sender, request.ticket))) is not None:
+            # Writing to the key of a waiter that is locked already may concern further waiters.
+            again = {name for name in lock.keys.writes if name[0] >= 0} if held.lock.is_limited else set()
             branch, lock.extends, lock.keys = held, held.lock, lock.keys.without(held.lock.keys)
+            lock.keys.writes |= again
             branch.request, branch.queued, branch.silent_ticks = request, lock, 0
         else:
             self._messenger.send(sender, Revoked(request.group, request.ticket))
@@ -158,9 +163,14 @@ class Branches:
             is_reserved = lock.is_blocked and not (lock.is_paused or lock.keys.conflicts(self._locks.stalled))
             is_paused = lock.is_paused and self._node.clients.pause.is_active
             waiting = Waiting(
-                self._shard.group, branch.request.ticket, keys, lock.is_blocked, refusal, is_reserved, is_paused
-            )
+                self._shard.group, branch.request.ticket, keys, lock.is_blocked, refusal, is_reserved, is_paused,
+                not lock.is_blocked and self._is_next(branch),
+            )  # fmt: skip
             self._messenger.send(branch.sender, waiting)
+
+    def _is_next(self, branch: Branch) -> bool:
+        ahead = takewhile(partial(is_not, branch), self.by_ticket.values())
+        return not any(each.submit is None and each.lock.keys.conflicts(branch.lock.keys) for each in ahead)
 
     def _send_grant(self, branch: Branch, granted: KeyLock) -> None:
         shard, quota, request = self._shard, self._shard_ctx.memory_quota, branch.request
@@ -192,7 +202,7 @@ class Branches:
             granted.denied,
             awaited,
             self._locks.waiter_keys.popped_ends.intersection(product(awaited, (True, False))),
-            granted.is_limited,
+            self._locks.waiter_keys.queues_among(granted.written or set()) if granted.is_limited else {},
         )
         self._messenger.send(branch.sender, grant)
 

@@ -53,6 +53,8 @@ class ShardCalls(Protocol):
     """Set once this run has deferred a Pub/Sub message."""
     is_predicting: bool
     """Whether this run has used a predicted reply, and will therefore be repeated."""
+    is_certain: bool
+    """Whether it has neither done that nor read an unlocked key that may be stale."""
 
     @property
     def unit(self) -> ScriptUnit:

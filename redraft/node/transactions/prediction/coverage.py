@@ -1,6 +1,6 @@
 """Compares the keys that one speculative run uses with its attempt's locks.
 
-The run continues on keys that are not locked, so that it finds many at once. What it reads there is a prediction,
+The run continues on keys that are not locked, so that it finds many at once. What it reads there may be stale,
 unless this node leads their shard and no other transaction has them.
 """
 
@@ -55,6 +55,16 @@ class Coverage:
         self._first_extended: Discovered | None = None
         self._guessed: list[tuple[int, KeySet]] = []
         """The shards and missing keys to which a prediction has led that unit."""
+        self._uncertain: list[tuple[Discovered, int, KeySet]] = []
+
+    def confirm(self) -> bool:
+        """After an extension, return whether all that the run has used is locked. If so, its units learn of it."""
+        if self.keys.without(self._locked) or not {shard for _, shard, _ in self._uncertain} <= self.grants.keys():
+            return False
+        for unit, shard, keys in self._uncertain:
+            unit.keys.update(keys)
+            unit.shards.add(shard)
+        return True
 
     def on_denied(self, locked: KeySet, *, escalates: bool) -> None:
         """Charge a restart to the first unit that found new keys, unless they are all `locked`. If it `escalates`, the
@@ -69,11 +79,13 @@ class Coverage:
                 unit.keys.writes.add(WHOLE_SHARD)
 
     def require(self, unit: Discovered, shard: int, keys: KeySet, *, is_certain: bool) -> bool:
-        """Record that a unit uses keys of a shard. Returns whether what it reads can count. Raises MissingLock."""
+        """Record that a unit uses keys of a shard. Returns whether what it reads is current. Raises MissingLock."""
         unit.likely_shards.add(shard)
         if is_certain:
             unit.keys.update(keys)
             unit.shards.add(shard)
+        else:
+            self._uncertain.append((unit, shard, keys))
         if self._is_whole:
             if shard not in self.grants:
                 raise MissingLock(shard)

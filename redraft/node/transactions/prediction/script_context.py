@@ -132,7 +132,7 @@ class CrossShardContext:
             reply = self._scans.scan(command, argv, self.database, self.type_of)
         else:
             reply = self.expected.note_reply(self.calls.execute(command, argv, self.database))
-        self.memo.confirmed_calls += not self.calls.is_predicting
+        self.memo.confirmed_calls += self.calls.is_certain
         return self.tally.add_call(command, reply)
 
     apply_blind_writes = write = read

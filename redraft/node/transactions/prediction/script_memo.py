@@ -43,9 +43,9 @@ class ScriptMemo:
             self._most_confirmed_calls = -1
         return self._time_us
 
-    def take_step(self, *, is_predicting: bool) -> bool:
+    def take_step(self, *, is_certain: bool) -> bool:
         """Count a step of Lua, and return whether the script may go on."""
-        self._steps_left += -1 if is_predicting else LOOKAHEAD
+        self._steps_left += LOOKAHEAD if is_certain else -1
         return self._steps_left >= 0
 
     def on_diverged(self, *, has_found_keys: bool) -> None:

@@ -69,7 +69,7 @@ class CoordinatorRunner:
 
     def step(self) -> None:
         calls = self._context.calls
-        if not self._context.memo.take_step(is_predicting=calls.is_predicting):
+        if not self._context.memo.take_step(is_certain=calls.is_certain):
             raise RunAborted
         try:
             self._busy.step()

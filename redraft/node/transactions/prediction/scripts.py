@@ -49,16 +49,16 @@ class CrossShardScripts:
             calls, memo, runner.scripts, slot_map, self._functions, home.shard_index, database, home.databases()
         )
         time_us = memo.time_us(calls.time_ms, calls.seed, home.scripts.policy.site.next_us)
-        was_predicting = calls.is_predicting
+        was_certain = calls.is_certain
         try:
             reply = runner.run(context, command, argv, time_us, crc32(b"%d" % calls.next_seed()))
         finally:
             if calls.is_predicting:
                 keys = key_names(footprint(command, argv, database).scopes)
                 context.expected.request(keys, context.database, memo.confirmed_calls)
-                if not was_predicting:
-                    memo.on_diverged(has_found_keys=context.expected.has_found_keys())
-                    context.expected.request_database(context.database, memo.discoveries)
+            if was_certain and not calls.is_certain:
+                memo.on_diverged(has_found_keys=context.expected.has_found_keys())
+                context.expected.request_database(context.database, memo.discoveries)
         calls.defer(partial(node.scripting.spanning.record, command, argv, context.shards.difference(declared)))
         calls.defer(partial(home.shard.executor.publish, context.tally, reply))
         return reply
