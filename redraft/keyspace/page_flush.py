@@ -20,7 +20,7 @@ from typing import Any, Protocol
 from redraft.errors import CorruptDataError
 from redraft.keyspace.cold.stored_pages import GARBAGE_LIST, StoredPages, Subtree, subtrees_of
 from redraft.values.paged import header
-from redraft.values.pages.kinds import SORTED_INTEGERS, Kind
+from redraft.values.pages.kinds import SORTED_INTEGERS, SORTED_STRINGS, Kind
 from redraft.values.pages.page import Branch, Page
 from redraft.values.pages.paged import Paged
 from redraft.values.pages.rows import places_below, read_children, tops_of
@@ -59,6 +59,8 @@ class PageFlush:
         """For a new image, the stored pages of each value."""
         self._resident: dict[int, tuple[Page, Kind[Any]]] = {}
         """Those of them that were in memory."""
+        self._opened = {} if on_lost is None else self._cache.stored_pages(stored.store)
+        """A page below a row (`pages.rows`) may be in memory although the row does not lead to that copy."""
         self._skipped: dict[int, str] = {}
         """The branches among them whose children could not be read, each with the cause."""
         self._written: list[tuple[int, bytes, list[Subtree]]] = []
@@ -97,7 +99,7 @@ class PageFlush:
         if page.number and self._on_lost is None:
             self._kept[page.number] = height
         elif page.content is None:
-            yield from self._copy_cold(Subtree(page.number, height))
+            yield from self._copy_cold(Subtree(page.number, height), kind)
         else:
             for child in places_below(page, height, kind) if height else ():
                 yield from self._visit(*child)
@@ -109,17 +111,21 @@ class PageFlush:
                 self._new.append((page, kind))
             yield 1
 
-    def _copy_cold(self, subtree: Subtree) -> Iterator[int]:
-        unvisited = [subtree]
-        while unvisited:
-            self._copied[-1].append((subtree := unvisited.pop()).number)
-            if subtree.height:
-                try:
-                    unvisited += self._stored.children_of(subtree)
-                except CorruptDataError as error:
-                    self._skipped[subtree.number] = str(error)
-                    continue
-                yield READ_UNITS
+    def _copy_cold(self, subtree: Subtree, kind: Kind[Any]) -> Iterator[int]:
+        page = self._opened[subtree.number]() if subtree.number in self._opened else None
+        if page is not None and page.content is not None:
+            yield from self._visit(page, subtree.height, kind)
+            return
+        self._copied[-1].append(subtree.number)
+        if subtree.height:
+            try:
+                children = self._stored.children_of(subtree)
+            except CorruptDataError as error:
+                self._skipped[subtree.number] = str(error)
+                return
+            yield READ_UNITS
+            for child in children:
+                yield from self._copy_cold(child, SORTED_STRINGS if kind.has_trees and subtree.height == 1 else kind)
 
     def work(self, writer: PageWriter) -> Iterator[int]:
         """Write all pages, after the last record. Raises UnreadablePageError."""

@@ -80,7 +80,7 @@ class StoredPages:
 
     def has_page(self, value: Paged, number: int) -> bool:
         """Whether a value has a page that is not below an unreadable one. Reads the value's cold branches."""
-        return any(number in self._numbers_below(*top) for top in tops_of(value.trees()))
+        return any(number in self._numbers_below(*top) for top in tops_of(value.trees_in_use()))
 
     def _numbers_below(self, page: Page, height: int, kind: Kind[Any]) -> Iterator[int]:
         if height and page.content is not None:

@@ -39,7 +39,7 @@ class CrowdedGroup(PagedGroup):
         return cls._with(group, group._paged, tables, *map(len, times))
 
     def state(self) -> list[int]:
-        """What the stream's header has of the consumers."""
+        """What the group's row or the stream's header has of the consumers."""
         return [self._tables.last_serial, *map(len, self.times())]
 
     @classmethod

@@ -178,7 +178,7 @@ def _items_of(record: bytes) -> tuple[bytes, bytes, bytes]:
 
 
 class PagedGroup(Group):
-    """The paged form of a `Group`. Its consumers stay in the stream's header."""
+    """The paged form of a `Group`. Its consumers stay in its row or the stream's header."""
 
     __slots__ = ()
 

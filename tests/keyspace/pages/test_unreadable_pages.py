@@ -10,7 +10,7 @@ from redraft.keyspace.page_flush import UnreadablePageError
 from redraft.keyspace.undo_log import KeyspaceUndoLog
 from redraft.values import codec
 from redraft.values.pages.kinds import LEAF_MARK
-from redraft.values.pages.store import PAGE_PREFIX
+from redraft.values.pages.store import PAGE_PREFIX, page_key
 from support.pages import PagedShell
 
 MEMBERS = [f"{number:04}" for number in range(300)]
@@ -135,3 +135,35 @@ def test_a_write_that_fails_on_any_page_leaves_its_other_key_unchanged(fill: str
             assert codec.encode(shell.stored(other), None) == codec.encode(intact.stored(other), None)
             failures += 1
     assert failures
+
+
+def with_opened_group() -> PagedShell:
+    """A stream whose group has read its pending entries, through a row that came from the image."""
+    shell = PagedShell()
+    for number in range(1, 60):
+        shell.run(f"XADD bad {number} f v")
+    for number in range(6):
+        shell.run(f"XGROUP CREATE bad group{number} 0")
+    shell.run("XREADGROUP GROUP group1 owner STREAMS bad >")
+    shell.restart()
+    shell.keyspace.cold_store.failures.handler = lambda *_: True
+    assert len(shell.run("XPENDING bad group1 - + 100")) == 59
+    return shell
+
+
+def test_a_new_image_takes_the_pages_of_a_group_from_memory() -> None:
+    shell = with_opened_group()
+    leaf = shell.keyspace.databases[0].peek(b"bad").groups[b"group1"].by_id._find(0)[0]
+    del shell.image.records[page_key(leaf.number)]
+    shell.image.flush(is_new_image=True)
+    shell.restart()
+    assert len(shell.run("XPENDING bad group1 - + 100")) == 59
+
+
+def test_a_page_of_a_group_is_traced_to_its_key_without_the_row() -> None:
+    shell = with_opened_group()
+    shell.keyspace.cold_store.pages.store.cache.unload(1 << 60)
+    for name, record in list(shell.image.records.items()):
+        if name.startswith(PAGE_PREFIX) and b"owner" in record:
+            del shell.image.records[name]
+    assert_unreadable(shell, "XACK bad group1 5")

@@ -6,11 +6,13 @@ from unittest import mock
 
 import pytest
 
+from redraft.keyspace.key_set import KeySet
 from redraft.node.transactions.availability import Placement
 from redraft.node.transactions.commit.attempt import batches_of
 from redraft.node.transactions.commit.coordinator import ABANDONED
 from redraft.node.transactions.commit.lock_set import LockSet
 from redraft.node.transactions.cut import CutOperation
+from redraft.node.transactions.participant.branches import Branches
 from support.cross_shard import A, B, C, key_in, prepared, run, sharded_fleet, start
 from support.fleet import RAFT_TICK_MS
 
@@ -97,3 +99,18 @@ def test_the_commit_of_a_large_batch_waits_briefly_for_the_next_entry(cause):
         fleet.settle()
         assert client.replies() == [b"1"]
     assert not keyspace.ledger.keyed
+
+
+def test_pooled_reads_start_when_a_read_of_whole_shards_ends():
+    fleet, held = sharded_fleet(), []
+    run(fleet, f"MSET {A} 1 {C} 1")
+    fleet[2].node.transactions.coordinator.pools.hot["writes"] = KeySet(writes={(0, A.encode())})
+    with mock.patch.object(Branches, "enqueue", lambda *call: held.append(call)):
+        run(fleet, "MULTI", "DBSIZE", "EXEC", node=2)
+        reader = start(fleet, f"MGET {A} {C}", node=2)
+        fleet.settle()
+    assert fleet[2].node.transactions.coordinator.queue
+    for call in held:
+        Branches.enqueue(*call)
+    fleet.settle()
+    assert reader.replies() == [[b"1", b"1"]]

@@ -135,7 +135,7 @@ class Coordinator:
                         self._delay([each for each in end.value if each.is_delayed])
                     examined = self._examined
                     self.reconsider()
-                    is_plain = attempt.locks_keys and not (attempt.is_pool or end.value)
+                    is_plain = not (attempt.is_pool or end.value or attempt.locks.keys.is_whole)
                     if examined and is_plain and not attempt.locks.keys.conflicts(self._awaited):
                         self._examined = examined  # none of them has waited for this attempt
                         self._find_taken()
@@ -251,7 +251,7 @@ class Coordinator:
             self.pools.admit(operation)
         is_behind_stuck = self._obstacles and keys.conflicts(self._obstacles.get(operation.kind, KeySet()))
         if is_behind_stuck and not self._env.messenger.is_late(operation.queued_ticks):  # later ones overtake it
-            self._awaited.update(keys)
+            self._awaited.writes |= keys.names()  # a read waits for a read too
             return True
         is_behind_pool = operation.is_pooled and operation.kind in self.pools.running
         if operation.is_pooled:
