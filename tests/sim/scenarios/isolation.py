@@ -54,6 +54,20 @@ def unlocked_reads(driver: Driver) -> None:
         expect(driver.call(1, "GET", counter), b"2", "an update is lost")
 
 
+def returning_leader(driver: Driver) -> None:
+    """A leader grants a lock and loses its shard. It has the shard back when the commands arrive."""
+    first, second = driver.keys(1, 2)
+    body = "for _, key in ipairs(KEYS) do redis.call('SET', key, (redis.call('GET', key) or 0) + 1) end"
+    request = driver.send(COORDINATOR, ("EVAL", body, 2, first, second))
+    with driver.holding(("Submit PREPARE", COORDINATOR, 1)):
+        driver.call(1, "REDRAFT", "TRANSFER-SHARD", 1, 3)
+        driver.call(3, "INCR", first)
+        driver.call(3, "REDRAFT", "TRANSFER-SHARD", 1, 1)
+        driver.run(20)
+    request.result()
+    expect(driver.call(1, "MGET", first, second), [b"2", b"1"], "an update is lost")
+
+
 def pending_writes(driver: Driver) -> None:
     """A lock waits for a write that is still being replicated."""
     for kind, holder in product(KEYED, (script, whole_shards)):
