@@ -13,6 +13,7 @@ from redraft.levels import NEWEST
 from redraft.node.transactions.blocking.admission import TRIES_PER_KEY
 from redraft.node.transactions.blocking.notifier import Notifier
 from redraft.node.transactions.blocking.operation import MAX_WAITS
+from redraft.node.transactions.commit.lock_set import LockSet
 from redraft.slots import key_slot
 from support.cross_shard import LAYOUTS, A, B, C, D, key_in, prepared, sharded_fleet
 from support.fleet import RAFT_TICK_MS, Fleet, say
@@ -641,7 +642,7 @@ def test_a_crowd_whose_tries_must_wait_is_blocked_outside_the_coordinator():
         (f"MULTI, SADD {B} x, LPUSH {A} 1 2 3 4 5 6, EXEC", 6, 10),
         (f"MULTI, SADD {B} x, LPUSH {{{A}}}7 1, EXEC", 0, 2),
         (f"EVAL redis.call('LPUSH',KEYS[1],1);redis.call('INCR',KEYS[2]) 2 {A} {B}", 1, 25),
-        (f"EVAL redis.call('LPUSH',KEYS[1],1);redis.call('INCR','{C}') 2 {A} {B}", 1, 62),
+        (f"EVAL redis.call('LPUSH',KEYS[1],1);redis.call('INCR','{C}') 2 {A} {B}", 1, 25),
         (f"RENAME {D} {A}", 40, 61),
     ],
 )
@@ -656,3 +657,32 @@ def test_a_push_locks_the_keys_of_the_waiters_that_it_serves_and_few_others(line
     assert sum(bool(each.replies()) for each in clients) == served
     assert {(0, each.encode()) for each in (A, *own[:served])} <= locked
     assert len(locked) <= most_keys
+
+
+@pytest.mark.parametrize("is_fault", [False, True])
+def test_overdue_tries_make_room_for_others_only_if_they_wait_for_a_fault(is_fault):
+    fleet = sharded_fleet()
+    coordinator = fleet[1].node.transactions.coordinator
+    if is_fault:
+        run(fleet, "CLIENT PAUSE 60000 WRITE", node=2)
+    else:
+        with mock.patch.object(LockSet, "acquire", return_value=False):
+            run(fleet, f"DEL {A} {C}", node=3)
+    block_together(fleet, [f"BLPOP {A} {{{B}}}{each} 0" for each in range(TRIES_PER_KEY + 1)])
+    fleet.pass_time(2500)
+    sizes = [len(each.operations) for each in coordinator.attempts.values()]
+    assert len(coordinator.queue) + sum(sizes) == TRIES_PER_KEY + is_fault
+
+
+def test_a_node_whose_try_is_slow_keeps_its_placeholders_for_longer():
+    fleet = sharded_fleet()
+    block(fleet, f"BLPOP {A} {B} 0", 3)
+    with (
+        mock.patch.object(LockSet, "acquire", return_value=False),
+        mock.patch.object(fleet[1].node.transactions._notifiers[0], "_evict") as evict,
+    ):
+        run(fleet, f"LPUSH {A} x")
+        fleet.pass_time(2000)
+        assert not evict.called
+        fleet.pass_time(4000)
+        assert evict.called

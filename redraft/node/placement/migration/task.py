@@ -389,7 +389,7 @@ class MigrationTask:
         )
         yield from self._prefetch(copy.cold_keys_ahead())
         for recipe, found in copy:
-            progress.percent = copy.percent()
+            progress.percent = min(99, copy.percent())  # the cursor passes a large value before it is copied
             yield self._bulk(recipe, found)
             yield from self._send_usage(self._usage.of_keys(found.database, found.all_keys()))
             yield from self._prefetch(copy.cold_keys_ahead())

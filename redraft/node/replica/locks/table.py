@@ -420,7 +420,8 @@ class LockTable:
 
     def _may_grant(self, request: KeyLock, reserved: set[DbKey]) -> bool:
         keys = request.keys
-        self._complete(request)
+        if request.written is None or not (request.may_wait and keys.conflicts(self._held)):
+            self._complete(request)  # a request that cannot be granted yet need not follow the waiters
         if not request.may_wait:
             self._deny_taken(request, reserved)
         else:

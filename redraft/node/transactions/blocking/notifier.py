@@ -27,6 +27,8 @@ from redraft.slots import key_slot
 from redraft.values.list import List
 
 REMOVALS_PER_TICK = 128
+BUSY_FACTOR = 5
+"""A node has this many times as long to answer while its tries are in progress. An eviction would only add to them."""
 GRACE_MS = 5
 """The extra time to answer a wake-up for each earlier one, beyond `MAX_WOKEN`, that is still unanswered."""
 
@@ -39,7 +41,10 @@ class Notifier:
         node: NodeServices[ShardContext],
         shard_ctx: ShardContext,
         send: Callable[[NodeId, TransactionMessage], None],
+        trying_nodes: Callable[[], set[NodeId]],
     ) -> None:
+        """`trying_nodes` gives the nodes whose tries have or await a lock here."""
+        self._trying_nodes = trying_nodes
         self._node = node
         self._shard_ctx = shard_ctx
         self._shard = shard_ctx.shard
@@ -168,12 +173,13 @@ class Notifier:
     def _tick(self) -> None:
         self._has_timer = False
         settings, placeholders = self._node.settings, self._shard.keyspace.waiters.placeholders
-        overdue = set()
+        overdue, trying = set(), self._trying_nodes()
         for token, waited_ms in list(self._unanswered_ms.items()):
             if token not in placeholders:
                 self._on_answered(token)
             elif waited_ms < settings.election_timeout:
-                self._unanswered_ms[token] += settings.heartbeat_interval
+                factor = BUSY_FACTOR if placeholders[token].node in trying else 1
+                self._unanswered_ms[token] += max(1, settings.heartbeat_interval // factor)
             elif not placeholders[token].consumes:  # it delays nobody, and may be one of thousands
                 self._on_answered(token)
             else:

@@ -46,7 +46,8 @@ from redraft.values.sorted_set import SortedSet
 
 TRIES_PER_TICK = 32
 OVERDUE_TIMEOUTS = 2
-"""After this many election timeouts, a try waits for more than a failover. It then holds up no other waits."""
+"""After this many election timeouts, a try that waits for a fault holds up no other waits. One that is only slow
+still does, since more tries would make it slower."""
 
 
 class CrossShardWaits:
@@ -198,14 +199,16 @@ class CrossShardWaits:
 
     def _on_overdue(self, operation: TryOperation) -> None:
         group, operation.timer = operation.group, None
-        self._admission.release(operation)
+        is_unavailable = not all(map(self._is_available, operation.shards))
+        if is_unavailable or operation.waits_for_fault:
+            self._admission.release(operation)
         if group.call.has_destination and group.signature is not None:
             source = self._node.slot_map.owners[key_slot(group.call.keys[0])]
             is_locked = isinstance(operation.obstacles, tuple) and operation.obstacles[0] != source
-            if self._is_available(source) and (is_locked or not all(map(self._is_available, operation.shards))):
+            if self._is_available(source) and (is_locked or is_unavailable):
                 self._divide(group)
-            else:
-                self._set_timer(operation)
+                return
+        self._set_timer(operation)
 
     def _divide(self, group: WaitGroup) -> None:
         """Give each wait its own group, unless its move may be committing."""

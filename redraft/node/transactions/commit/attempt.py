@@ -322,8 +322,8 @@ class Attempt:
         situation = report, blocked, [*map(self._env.availability.placement_of, self.locks.shards)]
         if self._handled.get(shard) == situation:
             return
-        self._handled[shard] = situation
-        if self.is_pool and self.operations[0].obstacles and not (blocked or report.is_blocked):
+        self._handled[shard], first = situation, self.operations[0]
+        if self.is_pool and first.is_pooled and first.obstacles and not (blocked or report.is_blocked):
             for each in self.operations:
                 each.obstacles = None
             raise RestartError  # the parts into which a pause has divided a pool join again
@@ -338,6 +338,7 @@ class Attempt:
             each.contended, each.has_waited = None if report.is_blocked else obstacles, not blocked
             if report.is_blocked:
                 each.obstacles, each.is_pooled = obstacles, each.is_pooled and blocks_all
+                each.waits_for_fault |= not report.is_reserved
             elif not blocked and each.obstacles is not each:
                 each.obstacles = None
         self._check_batch()

@@ -89,6 +89,11 @@ class Branches:
         """The branches that are known to belong to a transaction."""
         return [each for each in self.by_ticket.values() if each.lock.transaction_id == transaction_id]
 
+    def trying_nodes(self) -> set[NodeId]:
+        """The nodes that are trying a blocked command again, and are neither silent nor blocked here."""
+        tries = [each for each in self.by_ticket.values() if each.request.serves_waiter and not each.lock.is_blocked]
+        return {each.sender for each in tries if not self._messenger.is_late(2 * each.silent_ticks)}
+
     def enqueue(self, sender: NodeId, request: Lock) -> None:
         """Queue a request, or the extension of one."""
         lock = KeyLock(
