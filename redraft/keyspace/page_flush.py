@@ -112,7 +112,7 @@ class PageFlush:
             yield 1
 
     def _copy_cold(self, subtree: Subtree, kind: Kind[Any]) -> Iterator[int]:
-        page = self._opened[subtree.number]() if subtree.number in self._opened else None
+        page = self._opened.get(subtree.number)
         if page is not None and page.content is not None:
             yield from self._visit(page, subtree.height, kind)
             return
@@ -222,7 +222,7 @@ class PageFlush:
         """End a flush that will not be ingested. All its keys must be flushed again."""
         for page, _ in self._new:
             page.number = 0
-        self._new, self._resident, self._written = [], {}, []
+        self._new, self._resident, self._opened, self._written = [], {}, {}, []
 
     def on_durable(self) -> None:
         """End a flush that is part of the image."""
@@ -235,4 +235,4 @@ class PageFlush:
             stored.add(*each)
         for page, _ in (*self._resident.values(), *self._new):
             self._cache.on_stored(page)
-        self._new, self._resident, self._written = [], {}, []
+        self._new, self._resident, self._opened, self._written = [], {}, {}, []

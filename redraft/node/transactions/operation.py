@@ -50,7 +50,7 @@ class Operation(ABC):
         self.obstacles: Hashable = None
         """What has blocked it. It shares a batch only with operations that have the same."""
         self.waits_for_fault = False
-        """Whether a pause or a stalled transaction has blocked it."""
+        """Whether a pause, a silent leader or a stalled transaction has blocked it."""
         self.is_read_only = False
         self.declares_no_writes = False
         """Whether it changes no data (`pause.changes_data`), trusting the `no-writes` flag of scripts. That exempts it

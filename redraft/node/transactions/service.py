@@ -93,7 +93,7 @@ class TransactionService:
         """Create the participant of the next shard."""
         participant = Participant(self._node, shard_ctx, self._messenger, self.statistics)
         self.participants.append(participant)
-        self._notifiers.append(Notifier(self._node, shard_ctx, self._messenger.send, participant.branches.trying_nodes))
+        self._notifiers.append(Notifier(self._node, shard_ctx, self._messenger.send, participant.branches.tried_keys))
         self.waits.add_shard(shard_ctx)
         shard_ctx.leadership.lost.subscribe(participant.on_leadership_lost, self._schedule_if_active)
         shard_ctx.leadership.became_ready.subscribe(partial(self._recover, shard_ctx, participant))

@@ -154,10 +154,10 @@ class PageCache:
         """Keep the resident pages of an image that is corrupt, until `on_rewritten`."""
         _move_pages(account, self._stored, self._retained)
 
-    def stored_pages(self, account: object) -> dict[int, ref[Page]]:
+    def stored_pages(self, account: object) -> dict[int, Page]:
         """The resident pages of an image, by number."""
         references = [*self._stored.values(), *self._retained.values()]
-        return {page.number: each for each in references if (page := each()) is not None and page.account is account}
+        return {page.number: page for each in references if (page := each()) is not None and page.account is account}
 
     def on_rewritten(self, account: object) -> None:
         """Allow the retained pages to be unloaded, since a new image has them."""

@@ -664,10 +664,10 @@ def test_overdue_tries_make_room_for_others_only_if_they_wait_for_a_fault(is_fau
     fleet = sharded_fleet()
     coordinator = fleet[1].node.transactions.coordinator
     if is_fault:
-        run(fleet, "CLIENT PAUSE 60000 WRITE", node=2)
+        say(fleet, connect(fleet, 2), "CLIENT PAUSE 60000 WRITE")
     else:
         with mock.patch.object(LockSet, "acquire", return_value=False):
-            run(fleet, f"DEL {A} {C}", node=3)
+            say(fleet, connect(fleet, 3), f"DEL {A} {C}")
     block_together(fleet, [f"BLPOP {A} {{{B}}}{each} 0" for each in range(TRIES_PER_KEY + 1)])
     fleet.pass_time(2500)
     sizes = [len(each.operations) for each in coordinator.attempts.values()]

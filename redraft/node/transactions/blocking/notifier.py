@@ -1,7 +1,8 @@
 """A shard leader's handling of placeholders: it wakes their nodes, and evicts those that would delay other waiters.
 
 All placeholders of a node are evicted if its link is lost, or if it leaves a consumer's wake-up unanswered for an
-election timeout. That also happens when another shard of the command is unavailable. A live node registers them again.
+election timeout (but see `BUSY_FACTOR`). That also happens when another shard of the command is unavailable.
+A live node registers them again.
 
 Removals are checked again later: a stalled transaction makes the shard reject them, and an undecided write may yet add
 a placeholder. A new leader removes all placeholders, and later wakes any that an inherited transaction may have added.
@@ -17,7 +18,7 @@ from redraft.commands.placeholders import removal
 from redraft.commands.reservations import MAX_WOKEN, value_of_type, woken_with
 from redraft.ids import NodeId
 from redraft.keyspace.key_set import KeySet
-from redraft.keyspace.waiters import Waiter
+from redraft.keyspace.waiters import DbKey, Waiter
 from redraft.node.base.throttle import Throttle
 from redraft.node.replica.locks.waiter_keys import source_keys
 from redraft.node.services import NodeServices
@@ -28,7 +29,7 @@ from redraft.values.list import List
 
 REMOVALS_PER_TICK = 128
 BUSY_FACTOR = 5
-"""A node has this many times as long to answer while its tries are in progress. An eviction would only add to them."""
+"""A node has this many times as long to answer while it tries the same keys. An eviction would add more tries."""
 GRACE_MS = 5
 """The extra time to answer a wake-up for each earlier one, beyond `MAX_WOKEN`, that is still unanswered."""
 
@@ -41,10 +42,10 @@ class Notifier:
         node: NodeServices[ShardContext],
         shard_ctx: ShardContext,
         send: Callable[[NodeId, TransactionMessage], None],
-        trying_nodes: Callable[[], set[NodeId]],
+        tried_keys: Callable[[], dict[int, set[DbKey]]],
     ) -> None:
-        """`trying_nodes` gives the nodes whose tries have or await a lock here."""
-        self._trying_nodes = trying_nodes
+        """`tried_keys` gives the keys that each node's tries have locked or requested here."""
+        self._tried_keys = tried_keys
         self._node = node
         self._shard_ctx = shard_ctx
         self._shard = shard_ctx.shard
@@ -173,12 +174,13 @@ class Notifier:
     def _tick(self) -> None:
         self._has_timer = False
         settings, placeholders = self._node.settings, self._shard.keyspace.waiters.placeholders
-        overdue, trying = set(), self._trying_nodes()
+        overdue, tried = set(), self._tried_keys()
         for token, waited_ms in list(self._unanswered_ms.items()):
             if token not in placeholders:
                 self._on_answered(token)
             elif waited_ms < settings.election_timeout:
-                factor = BUSY_FACTOR if placeholders[token].node in trying else 1
+                waiter = placeholders[token]
+                factor = 1 if source_keys(waiter).isdisjoint(tried.get(waiter.node, ())) else BUSY_FACTOR
                 self._unanswered_ms[token] += max(1, settings.heartbeat_interval // factor)
             elif not placeholders[token].consumes:  # it delays nobody, and may be one of thousands
                 self._on_answered(token)

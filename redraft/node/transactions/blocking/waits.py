@@ -206,6 +206,7 @@ class CrossShardWaits:
             source = self._node.slot_map.owners[key_slot(group.call.keys[0])]
             is_locked = isinstance(operation.obstacles, tuple) and operation.obstacles[0] != source
             if self._is_available(source) and (is_locked or is_unavailable):
+                self._admission.release(operation)
                 self._divide(group)
                 return
         self._set_timer(operation)

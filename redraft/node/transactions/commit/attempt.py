@@ -206,6 +206,9 @@ class Attempt:
         """Enforce timeouts. Called once per heartbeat interval."""
         self._ticks += 1
         self.locks.tick(has_written=self.ballot is not None)
+        if silent := self.locks.silent_shards():
+            for each in self.operations:
+                each.waits_for_fault |= not each.shards.isdisjoint(silent)
         if self._inquired and self.ballot is not None:
             self._inquired.clear()
             self.ballot.waited_ms += self._env.node.settings.heartbeat_interval
@@ -329,6 +332,8 @@ class Attempt:
             raise RestartError  # the parts into which a pause has divided a pool join again
         users = [each for each in self.operations if shard in each.shards or shard in each.watched]
         affected = [each for each in users if shard in each.watched or each.keys.uses(report.keys)]
+        for each in affected if report.is_blocked and not report.is_reserved else ():
+            each.waits_for_fault = True
         # A pause, or a large transaction in doubt, divides a batch only by its lowest blocked shard.
         blocks_all = report.is_blocked and not report.is_reserved and len(affected) == len(users)
         for each in () if blocks_all and min(blocked, default=shard) < shard else affected:
@@ -338,7 +343,6 @@ class Attempt:
             each.contended, each.has_waited = None if report.is_blocked else obstacles, not blocked
             if report.is_blocked:
                 each.obstacles, each.is_pooled = obstacles, each.is_pooled and blocks_all
-                each.waits_for_fault |= not report.is_reserved
             elif not blocked and each.obstacles is not each:
                 each.obstacles = None
         self._check_batch()

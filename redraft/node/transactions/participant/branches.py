@@ -16,6 +16,7 @@ from redraft.error_codes import NO_LEADER
 from redraft.ids import NodeId
 from redraft.keyspace.key_set import INDEXES, REQUESTS, KeySet, whole_shard
 from redraft.keyspace.transactions import Mark
+from redraft.keyspace.waiters import DbKey
 from redraft.node.replica.locks.table import KeyLock
 from redraft.node.services import NodeServices
 from redraft.node.sessions.session import Session
@@ -89,10 +90,14 @@ class Branches:
         """The branches that are known to belong to a transaction."""
         return [each for each in self.by_ticket.values() if each.lock.transaction_id == transaction_id]
 
-    def trying_nodes(self) -> set[NodeId]:
-        """The nodes that are trying a blocked command again, and are neither silent nor blocked here."""
-        tries = [each for each in self.by_ticket.values() if each.request.serves_waiter and not each.lock.is_blocked]
-        return {each.sender for each in tries if not self._messenger.is_late(2 * each.silent_ticks)}
+    def tried_keys(self) -> dict[int, set[DbKey]]:
+        """By node, the keys of its blocked commands' repeated tries, unless they are silent, blocked or stalled."""
+        found: dict[int, set[DbKey]] = {}
+        for each in self.by_ticket.values():
+            is_stuck = each.lock.is_blocked or each.submitted_ms > self._node.settings.election_timeout
+            if each.request.serves_waiter and not (is_stuck or self._messenger.is_late(each.silent_ticks)):
+                found.setdefault(each.sender, set()).update(each.request.keys.writes if each.request.keys else ())
+        return found
 
     def enqueue(self, sender: NodeId, request: Lock) -> None:
         """Queue a request, or the extension of one."""
