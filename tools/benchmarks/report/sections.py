@@ -98,6 +98,7 @@ SECTIONS = {
         ["bench large-values --elements=500000 --only=stream,hash,zset"],
         "--elements=2000 --only=zset",
     ),
+    "heavy": Section(17, tables.heavy, ["bench heavy --members=1000000"], "--members=2000 --seconds=0.01 --only=h"),
     "search": Section(
         2,
         tables.search,
