@@ -329,6 +329,8 @@ class Wake(ShardMessage, frozen=True):
     token: int
     supply: int = 0
     """For a shared placeholder, the length of its first list."""
+    is_removed: bool = False
+    """Whether the placeholder is gone, so that no key is reserved for it."""
 
 
 class Withdraw(ShardMessage, frozen=True):

@@ -14,6 +14,7 @@ from redraft.node.transactions.blocking.admission import TRIES_PER_KEY
 from redraft.node.transactions.blocking.notifier import Notifier
 from redraft.node.transactions.blocking.operation import MAX_WAITS
 from redraft.node.transactions.commit.lock_set import LockSet
+from redraft.node.transactions.participant.participant import Participant
 from redraft.slots import key_slot
 from support.cross_shard import LAYOUTS, A, B, C, D, key_in, prepared, sharded_fleet
 from support.fleet import RAFT_TICK_MS, Fleet, say
@@ -672,6 +673,37 @@ def test_overdue_tries_make_room_for_others_only_if_they_wait_for_a_fault(is_fau
     fleet.pass_time(2500)
     sizes = [len(each.operations) for each in coordinator.attempts.values()]
     assert len(coordinator.queue) + sum(sizes) == TRIES_PER_KEY + is_fault
+
+
+def test_overdue_tries_that_wait_for_a_silent_leader_make_room_for_others():
+    fleet = sharded_fleet()
+    admission = fleet[1].node.transactions.waits._admission
+    with mock.patch.object(Participant, "receive"):
+        block_together(fleet, [f"BLPOP {B} {{{C}}}{each} 0" for each in range(TRIES_PER_KEY + 1)])
+        assert admission._queues
+        fleet.pass_time(1200)
+        assert not admission._queues
+
+
+@pytest.mark.parametrize("moved", [A, B])
+def test_a_waiter_is_served_while_a_crowd_restores_its_placeholders(moved):
+    fleet = sharded_fleet()
+    clients = block_together(fleet, [f"BLPOP {A} {{{B}}}{each} 0" for each in range(200)])
+    admission = fleet[1].node.transactions.waits._admission
+    with mock.patch("redraft.node.transactions.blocking.admission.TRIES_PER_KEY", 4):
+        run(fleet, f"REDRAFT MOVE {key_slot(moved.encode())} 3")
+        with mock.patch.object(fleet, "settle", fleet.tick_all):
+            while fleet[1].node.config.metadata.moves or not admission._queues:
+                fleet.pass_time(RAFT_TICK_MS)
+            fleet.pass_time(4 * RAFT_TICK_MS)
+        tick(fleet, 40)
+        connect(fleet, 2).ask(f"LPUSH {A} x")
+        tick(fleet, 70)
+        assert b"x" in elements(clients)
+        assert admission._queues
+    finish_moves(fleet)
+    run(fleet, f"LPUSH {{{B}}}199 y")
+    assert elements(clients) == [b"y"]
 
 
 def test_a_node_whose_try_is_slow_keeps_its_placeholders_for_longer():

@@ -12,7 +12,7 @@ TRIES_PER_KEY = 64
 
 
 class TryAdmission:
-    """Starts each key's tries in order. First tries are counted apart from those for which a key may be reserved."""
+    """Starts each key's tries in order. First tries, urgent ones and those that restore placeholders count apart."""
 
     def __init__(self, start: Callable[[TryOperation], None]) -> None:
         self._start = start
@@ -21,15 +21,17 @@ class TryAdmission:
         self._queues: dict[Hashable, deque[TryOperation]] = {}
 
     def add(self, operation: TryOperation) -> None:
-        """Start a try now or later."""
+        """Start a try now or later. One that has become urgent may be added again."""
+        if operation.has_started:
+            return
         group = operation.group
-        kind = operation.serves_waiter, group.call.consumes, group.database
+        kind = operation.serves_waiter, operation.is_urgent, group.call.consumes, group.database
         names: list[Hashable] = [(kind, key) for key in dict.fromkeys(group.call.keys)]
         for name in names:
             if self._counts.get(name, 0) >= TRIES_PER_KEY:
                 self._queues.setdefault(name, deque()).append(operation)
                 return
-        self._running[operation] = names
+        self._running[operation], operation.has_started = names, True
         self._counts.update(names)
         self._start(operation)
 

@@ -135,7 +135,8 @@ class Notifier:
             self._unanswered_ms[waiter.token] = GRACE_MS * min(0, MAX_WOKEN - len(self._unanswered_ms))
             if waiter.consumes:
                 self._waiter_keys.set_woken(waiter.token, is_woken=True)
-            self._send(NodeId(waiter.node), Wake(self._shard.group, waiter.token, self._supply_for(waiter)))
+            is_removed = waiter.token not in self._shard.keyspace.waiters.placeholders
+            self._send(NodeId(waiter.node), Wake(self._shard.group, waiter.token, self._supply_for(waiter), is_removed))
             self._schedule_tick()
 
     def _supply_for(self, waiter: Waiter) -> int:

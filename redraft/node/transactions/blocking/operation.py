@@ -76,6 +76,9 @@ class TryOperation(Operation):
         self._destinations = {wait: wait.call.destination for wait in moves}
         """Those that it locks. They are fixed here, since `plan` may be called again while the locks are held."""
         self.max_added, self.may_add_more = len(self._destinations), False
+        self.has_started = False
+        self.is_urgent = False
+        """Whether a key may be reserved for it."""
         self.only_first_key = False
         """Whether it locks and tries no other key. If that has nothing, a full try follows."""
         self.must_divide = False

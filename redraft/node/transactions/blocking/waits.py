@@ -157,7 +157,7 @@ class CrossShardWaits:
         if (group := self._groups.get(message.token)) is not None:
             group.stale_shards.add(shard)
             group.supply = max(group.supply, message.supply)
-            self._try(group, is_urgent=group.call.consumes)  # a key is reserved for it
+            self._try(group, is_urgent=group.call.consumes and not message.is_removed)
         elif shard < len(self._node.shards):
             self._withdraw(shard, message.token)
 
@@ -172,15 +172,15 @@ class CrossShardWaits:
                 self._try(group)
 
     def _try(self, group: WaitGroup, *, is_urgent: bool = False, only_first_key: bool = False) -> None:
-        if group.operation is not None:
-            return
-        ahead = None if group.began_ms else self._latest.get(group.signature)
-        group.operation = operation = TryOperation(self._session, group, ahead, self._node.id, self._on_tried)
-        operation.only_first_key = only_first_key
-        if is_urgent:
+        if not isinstance(operation := group.operation, TryOperation):
+            ahead = None if group.began_ms else self._latest.get(group.signature)
+            group.operation = operation = TryOperation(self._session, group, ahead, self._node.id, self._on_tried)
+            operation.only_first_key = only_first_key
+            if not is_urgent:
+                self._tries.run(partial(self._admission.add, operation))
+        if is_urgent and not operation.is_urgent:
+            operation.is_urgent = True
             self._admission.add(operation)
-        else:
-            self._tries.run(partial(self._admission.add, operation))
 
     def _start_try(self, operation: TryOperation) -> None:
         group, node = operation.group, self._node
