@@ -64,6 +64,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 32    | Cross-shard waiters share placeholders; entry format 7     | node.transactions.blocking         |
 | 32    | Mass expiry removes neighboring hash fields together       | commands.hash_access               |
 | 32    | The consumer groups of a stream may be stored in pages     | values.paged.groups                |
+| 33    | The metadata has settings, and `replicas` can change       | cluster.shared_settings            |
 """
 
 FIRST = 1
@@ -122,7 +123,8 @@ SLOW_NODES = 32
 SHARED_WAITS = 32
 EXPIRY_BY_POSITION = 32
 PAGED_GROUPS = 32
-NEWEST = 32
+CLUSTER_SETTINGS = 33
+NEWEST = 33
 """The highest level this version supports."""
 
 KEEPS_REDIS_7 = 1 << 16

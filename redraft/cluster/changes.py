@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from redraft.cluster.records import NodeRecord
+from redraft.cluster.shared_settings import Values
 from redraft.cluster.slot_moves import CancelMove, EndMove, MoveSlots, RecoverSlots, SlotsRecovered, SplitShard
 from redraft.cluster.users import ChangeUsers
 from redraft.ids import NO_NODE, GroupId, NodeId
@@ -22,13 +23,24 @@ class BootstrapCluster(msgspec.Struct, frozen=True, array_like=True, tag="found"
 
 
 class Announce(msgspec.Struct, frozen=True, array_like=True, tag="announce"):
-    """Publishes a node's address, incarnation, supported feature level and zone."""
+    """Publishes a node's address, incarnation, supported feature level, zone, and its own values of shared options."""
 
     node: NodeId
     address: str
     incarnation: str
     level: int = FIRST
     zone: str = ""
+    settings: Values = {}
+
+
+class Configure(msgspec.Struct, frozen=True, array_like=True, tag="configure"):
+    """Changes the cluster's settings. Needs level `CLUSTER_SETTINGS`."""
+
+    settings: Values
+    replicas: int | None = None
+    """The new number of replicas per shard; 0 means one on every node."""
+    is_default: bool = False
+    """Whether that number applies only to a cluster that has never had one."""
 
 
 class Admit(msgspec.Struct, frozen=True, array_like=True, tag="admit"):
@@ -109,6 +121,6 @@ class ConfirmSizes(msgspec.Struct, frozen=True, array_like=True, tag="confirm-si
 
 Change = (
     BootstrapCluster | Announce | Admit | Retire | Left | Place | ReplicaDeleted | Drop | ForceNewCluster
-    | RaiseLevel | ConfirmEviction | ConfirmMinReplicas | ConfirmSizes | ChangeUsers
+    | RaiseLevel | ConfirmEviction | ConfirmMinReplicas | ConfirmSizes | ChangeUsers | Configure
     | MoveSlots | SplitShard | CancelMove | EndMove | RecoverSlots | SlotsRecovered
 )  # fmt: skip

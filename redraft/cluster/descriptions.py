@@ -7,6 +7,7 @@ from redraft.cluster.changes import (
     Announce,
     BootstrapCluster,
     Change,
+    Configure,
     ConfirmEviction,
     ConfirmMinReplicas,
     ConfirmSizes,
@@ -39,6 +40,9 @@ def describe_change(change: Change) -> str:
             return f"cluster bootstrapped with {nodes}"
         case Announce():
             return f"node {change.node} is at {change.address} and supports feature level {change.level}"
+        case Configure(settings, replicas):
+            count = [] if replicas is None else [f"replicas {replicas or 'all'}"]
+            return f"cluster settings are changed: {', '.join([*count, *settings])}"
         case Admit():
             return f"the node at {change.address} is admitted to the cluster"
         case Retire(successor=successor) if successor:

@@ -63,3 +63,22 @@ def plan(table: ClusterMetadata, silent: Collection[NodeId] = ()) -> list[tuple[
         shards = {**table.shards, place.group: structs.replace(shard, replicas=place.replicas)}
         table = structs.replace(table, shards=shards)
     return found
+
+
+def final_placement(table: ClusterMetadata) -> dict[GroupId, tuple[NodeId, ...]]:
+    """Return each shard's replica nodes once all moves have ended, with all nodes reachable."""
+    shards = {group: structs.replace(shard, left=()) for group, shard in table.shards.items()}
+    moved = {place.group: place.replicas for _, place in plan(structs.replace(table, shards=shards))}
+    return {group: shard.replicas for group, shard in shards.items()} | moved
+
+
+def why_undone(table: ClusterMetadata, place: Place) -> str:
+    """Say why `auto-rebalance` would not keep a placement; empty if it would. Raises RefusedError."""
+    if (placed := table.after(place)) is table:
+        return ""
+    replicas, manual = placed.shards[place.group].replicas, "set auto-rebalance no"
+    if len(replicas) != min(table.copies, len(table.nodes) - len(table.leaving())):
+        return f"replicas is {table.replication_factor or 'all'}; change that with redraft config set, or {manual}"
+    if final_placement(placed)[place.group] != replicas:
+        return f"it leaves the nodes or zones unevenly loaded; {manual} for manual placement"
+    return ""

@@ -94,7 +94,10 @@ class PlacementPlanner:
             replicas.append(node)
             self._loads[node] += 1
         while len(replicas) > self._copies:
-            node = max(replicas, key=lambda each: (self._shares_zone(replicas, each), self._loads[each], each))
+            busy = self._busy.get(group, ())  # among its replicas, the unreachable nodes
+            node = max(
+                replicas, key=lambda each: (each in busy, self._shares_zone(replicas, each), self._loads[each], each)
+            )
             replicas.remove(node)
             self._loads[node] -= 1
 

@@ -104,6 +104,8 @@ class NodeReport(msgspec.Struct, frozen=True, rename="kebab"):
     """The problems that only this node can see."""
     zones: dict[NodeId, str] = {}
     """The zone of each member that has one."""
+    settings: dict[str, str] | None = None
+    """Its current values of the shared options, without defaults; None from older versions."""
 
     def reachable(self) -> set[NodeId]:
         """Return this node and the peers that it reaches."""

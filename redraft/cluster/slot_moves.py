@@ -55,6 +55,7 @@ class SplitShard(msgspec.Struct, frozen=True, array_like=True, tag="split"):
     """The highest migration id at request time, so that a retry cannot split the shard twice."""
     epoch: int | None = None
     """The shard's epoch when `parts` was planned. Checked from feature level `FRESH_PLANS`."""
+    is_automatic: bool = False
 
 
 class CancelMove(msgspec.Struct, frozen=True, array_like=True, tag="cancel"):

@@ -29,6 +29,7 @@ from redraft.cluster.changes import (
     Announce,
     BootstrapCluster,
     Change,
+    Configure,
     ConfirmEviction,
     ConfirmMinReplicas,
     ConfirmSizes,
@@ -42,6 +43,7 @@ from redraft.cluster.changes import (
 )
 from redraft.cluster.records import ALL_SLOTS, NodeRecord, Recovery, ShardRecord, first_slots, slot_ranges
 from redraft.cluster.replica_placement import PlacementPlanner, first_replicas
+from redraft.cluster.shared_settings import SharedSettings
 from redraft.cluster.slot_moves import (
     CancelMove,
     EndedMove,
@@ -57,6 +59,7 @@ from redraft.cluster.users import ChangeUsers
 from redraft.error_codes import CHANGE_IN_PROGRESS, MOVE_FINISHED, NOT_A_MEMBER, NOT_BOOTSTRAPPED, STALE_SPLIT
 from redraft.ids import FIRST_SHARD_GROUP, MAX_SHARDS, NO_NODE, GroupId, NodeId
 from redraft.levels import (
+    CLUSTER_SETTINGS,
     EVICTION_HOLD,
     EVICTIONS,
     EXACT_SIZES,
@@ -72,6 +75,8 @@ from redraft.levels import (
 from redraft.slots import SlotRanges, in_ranges, ranges_of
 
 MAX_ENDED = 16
+EVERY_NODE = 1 << 16
+"""A number of replicas that no cluster reaches."""
 
 
 class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
@@ -86,7 +91,8 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
     level: int = FIRST
     """The cluster's feature level. Commands of higher levels are rejected."""
     copies: int = 0
-    """Replicas per shard; 0 means one on every node."""
+    """Replicas per shard. 0 means one on every node, without the records of replica moves. It never becomes 0 again,
+    but `EVERY_NODE`."""
     moves: dict[int, SlotMove] = {}
     """The unfinished slot migrations by id (`slot_moves`)."""
     last_move: int = 0
@@ -109,6 +115,14 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
     """The nodes that have reported that they do not need `recount_hold`."""
     predates_redis_8_formats: bool = False
     """Like `predates_redis_8`, for a version that had the field order and error texts of Redis 7.0."""
+    settings: SharedSettings = SharedSettings()
+    hides_shards: bool = False
+    """Whether only automatic splits have divided a single shard, so that clients still see a standalone server."""
+
+    @property
+    def replication_factor(self) -> int:
+        """Replicas per shard; 0 means one on every node."""
+        return 0 if self.copies == EVERY_NODE else self.copies
 
     def after(self, change: Change) -> ClusterMetadata:
         """Return the version after `change`, or `self` if it has no effect. Raises RefusedError."""
@@ -117,6 +131,8 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
                 return self._bootstrap(change)
             case Announce():
                 return self._announce(change)
+            case Configure():
+                return self._configure(change)
             case Admit():
                 return self._admit(change)
             case Retire():
@@ -135,7 +151,8 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
                 shards = self.shards or {FIRST_SHARD_GROUP: ShardRecord(ALL_SLOTS, ())}
                 left_over = {"replicas": (change.node,), "leaving": (), "left": ()}
                 shards = {group: structs.replace(each, **left_over) for group, each in shards.items()}
-                return structs.replace(self._next(alone, shards), recovery=Recovery.BEGUN)
+                settings = self.settings.recovered()
+                return structs.replace(self._next(alone, shards), recovery=Recovery.BEGUN, settings=settings)
             case RaiseLevel():
                 return self._raise_level(change)
             case ConfirmEviction():
@@ -188,11 +205,12 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
             GroupId(FIRST_SHARD_GROUP + place): ShardRecord((each,), replicas[place])
             for place, each in enumerate(ranges)
         }
+        settings = SharedSettings(last_initial_node=max(change.nodes))
         if change.shards == 1 and not change.copies:
-            return self._next(change.nodes, shards)
+            return structs.replace(self._next(change.nodes, shards), settings=settings)
         level = REPLICAS if change.copies else SHARDS
         nodes = {node: structs.replace(record, level=level) for node, record in change.nodes.items()}
-        return structs.replace(self._next(nodes, shards), level=level, copies=change.copies)
+        return structs.replace(self._next(nodes, shards), level=level, copies=change.copies, settings=settings)
 
     def _announce(self, change: Announce) -> ClusterMetadata:
         record = self._known(change.node)
@@ -205,7 +223,10 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
         announced = NodeRecord(
             change.address, change.incarnation, record.leaving, record.successor, change.level, change.zone
         )
-        if announced == record:
+        last_node = self.last_node if record.incarnation else max(change.node, self.settings.last_initial_node)
+        members = [each for each in self.nodes if each <= last_node]
+        settings = self.settings.declare(change.node, change.settings, members)
+        if announced == record and (settings is self.settings or self.level < CLUSTER_SETTINGS):
             return self
         return structs.replace(
             self._next({**self.nodes, change.node: announced}),
@@ -214,7 +235,18 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
             recount_hold=self.recount_hold or change.level < EXACT_SIZES,
             predates_redis_8=self.predates_redis_8 or change.level < REDIS_8,
             predates_redis_8_formats=self.predates_redis_8_formats or change.level < REDIS_8_FORMATS,
+            settings=settings,
         )
+
+    def _configure(self, change: Configure) -> ClusterMetadata:
+        copies, settings = self.copies, self.settings.assign(change.settings)
+        if change.replicas is not None and not (change.is_default and copies):
+            copies = change.replicas or EVERY_NODE
+        if copies and not self.copies and self.leaving():  # its removal has no records of replica moves
+            raise RefusedError(CHANGE_IN_PROGRESS.message(node=min(self.leaving())))
+        if (copies, settings) == (self.copies, self.settings):
+            return self
+        return structs.replace(self._next(self.nodes), copies=copies, settings=settings)
 
     def _confirm_sizes(self, change: ConfirmSizes) -> ClusterMetadata:
         if not self.recount_hold:
@@ -290,7 +322,7 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
         if shard is None:
             raise RefusedError(f"there is no shard {change.group}")
         if not self.copies:
-            raise RefusedError("each node has a replica of every shard in this cluster")
+            raise RefusedError("each node has a replica of every shard in this cluster; set replicas first")
         replicas = tuple(sorted({*change.replicas}))
         if replicas == shard.replicas:
             return self
@@ -404,7 +436,8 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
             migrating |= part
             moves[number] = slot_moves.SlotMove(ranges_of(part), change.group, to)
         first_shards = self.first_shards or (len(self.shards) if len(shards) > len(self.shards) else 0)
-        return structs.replace(self._with_moves(moves), shards=shards, first_shards=first_shards)
+        hides = change.is_automatic and (self.hides_shards or len(self.listed_shards()) == 1)
+        return structs.replace(self._with_moves(moves), shards=shards, first_shards=first_shards, hides_shards=hides)
 
     def pauses_us(self) -> list[int]:
         """Return the client pause of each recent successful migration, oldest first."""
@@ -460,6 +493,10 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
         """Return the shards that are not retired."""
         retired = {*self.retired()}
         return {group: shard for group, shard in self.shards.items() if group not in retired}
+
+    def has_one_common_shard(self) -> bool:
+        """Whether there has only ever been one shard, and it is placed on every node."""
+        return len(self.shards) == 1 and len(self.shards[FIRST_SHARD_GROUP].replicas) == len(self.nodes)
 
     def common_level(self) -> int:
         """Return the highest feature level that all nodes have announced support for."""

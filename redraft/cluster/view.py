@@ -125,6 +125,10 @@ class ClusterView(msgspec.Struct, frozen=True, rename="kebab"):
     """Risks that do not degrade the cluster."""
     gateway_latency: dict[NodeId, dict[str, LatencySummary]] = {}
     """Like `NodeUsage.latency`, for the gateways that are connected to `origin`, or for itself if it is one."""
+    tolerated_failures: int | None = None
+    """How many more nodes may fail before some shard loses its majority."""
+    notes: list[str] = []
+    """What adding nodes would not solve."""
 
 
 decode_view = msgspec.json.Decoder(ClusterView).decode

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterator, Mapping, Set
 
 from msgspec import structs
 
+from redraft.cluster.capacity import growth_notes, tolerated_failures
 from redraft.cluster.reports import DISK, MemberStatus, NodeReport, ReplicaReport, ShardReport
 from redraft.cluster.view import ClusterView, NodeSummary, ReplicaState, ReplicaSummary, ShardSummary, name_shards
 from redraft.cluster.zones import zone_warnings
@@ -48,8 +49,20 @@ def assemble_view(origin: NodeId, reports: Mapping[NodeId, NodeReport], presumed
         problems=problems,
         nodes=nodes,
         shards=shards,
-        warnings=zone_warnings(shards, zones),
+        warnings=[*zone_warnings(shards, zones), *_setting_differences(reports)],
+        tolerated_failures=tolerated_failures(shards),
+        notes=[*growth_notes(reports[origin], len(nodes), zones)],
     )
+
+
+def _setting_differences(reports: Mapping[NodeId, NodeReport]) -> Iterator[str]:
+    known = {node: each.settings for node, each in sorted(reports.items()) if each.settings is not None}
+    for name in sorted(set[str]().union(*known.values())):
+        by_value: dict[str, list[str]] = {}
+        for node, settings in known.items():
+            by_value.setdefault(settings.get(name, "the default"), []).append(str(node))
+        if len(by_value) > 1:
+            yield f"{name} differs: " + ", ".join(f"{value} at node {','.join(ids)}" for value, ids in by_value.items())
 
 
 def is_quorum(conf: ConfState, nodes: Collection[NodeId]) -> bool:

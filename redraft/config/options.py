@@ -233,6 +233,10 @@ _EFFECTIVE = (
          "Serve HTTPS on http-port. The certificates of the TLS section and tls-auth-clients apply.",
          is_fixed=True),
 
+    _row(GENERAL, "recommended", BoolFlag(), "no",
+         "Use the recommended defaults for a new deployment. They are advertise-cluster no, on-unknown-outcome close, "
+         "enable-debug-command no, require-bootstrap yes and auto-spread 128mb, and replicas applies to a single "
+         "shard too. The cluster remembers this option.", is_fixed=True),
     _row(GENERAL, "dir", Directory(), "./redraft-data",
          "Data directory. It is created if missing, and only one process can use it at a time.", mutable=False),
     _row(GENERAL, "databases", Int(1), "16", "Number of databases.", mutable=False),
@@ -302,26 +306,29 @@ _EFFECTIVE = (
          "Number of shards in a new cluster. Slots are divided evenly. Use the same value on all initial members. "
          "Ignored once the data directory is initialized; use redraft split to add shards.",
          is_fixed=True),
+    _row(RAFT, "auto-spread", _SIZE, "0",
+         "Split shards above this size where that spreads data or load over more nodes; 0 disables it. A smaller "
+         "database stays in one shard, and so does one that every node holds, unless it saturates its leader."),
     _row(RAFT, "auto-split", _SIZE, "0",
          "Split a shard when its keys exceed this size; 0 disables it. Half of the slots migrate to a new shard. "
-         "The shard leader's value applies, so set it on all nodes."),
+         "The shard leader's value applies."),
     _row(RAFT, "auto-split-load", Int(0, LONG_MAX), "0",
          "Split a shard that exceeds this many commands per second for 600 heartbeat intervals (30 seconds by "
-         "default); 0 disables it. The split divides the load in half, and is skipped if one slot causes most of it. "
-         "Set it on all nodes."),
+         "default); 0 disables it. The split divides the load in half, and is skipped if one slot causes most of it."),
     _row(RAFT, "move-rest", Int(0, 1000), "60",
          "Milliseconds between slot migration chunks while the node is busy with clients. A chunk is 128 KB or 250 "
          "keys. Lower values speed up migration at the expense of clients; 0 disables throttling."),
     _row(RAFT, "move-adaptive", BoolFlag(), "yes",
          "Shorten move-rest, down to a fifteenth, while the node has idle time and chunks commit quickly. "
          "Lengthen it up to four times while the node is saturated or commits slow down."),
-    _row(RAFT, "replicas", Int(1, 9), "3",
-         "Replicas per shard in a new multi-shard cluster, capped by the number of nodes. Use the same value on all "
-         "initial members. A cluster created with one shard replicates to every node, even after a split.",
+    _row(RAFT, "replicas", IntOrAuto(1, 9, word="all"), "3",
+         "Replicas per shard, capped by the number of nodes; all keeps one on every node. As an option it applies "
+         "only to a new cluster, and without recommended only to one with several shards; others start with all. "
+         "Use the same value on all initial members. CONFIG SET changes it for the whole cluster, permanently.",
          is_fixed=True),
     _row(RAFT, "auto-rebalance", BoolFlag(), "yes",
          "Automatically balance replicas across nodes and replace those of failed nodes. The metadata leader's "
-         "value applies, so set it on all nodes."),
+         "value applies."),
     _row(RAFT, "node-gone-after", Int(0, 1 << 31), "600",
          "Seconds before the replicas of an unreachable node are rebuilt on other nodes; 0 means never. If a "
          "majority of a shard's data directories were rolled back, this is also how long those nodes wait for a "

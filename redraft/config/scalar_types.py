@@ -134,13 +134,15 @@ class Int(OptionType):
 
 @dataclass(frozen=True)
 class IntOrAuto(Int):
-    """An integer, or `auto`, which is stored as 0."""
+    """An integer, or a word such as `auto`, which is stored as 0."""
+
+    word: str = "auto"
 
     def parse_word(self, word: str) -> int:
-        return 0 if word.lower() == "auto" else super().parse_word(word)
+        return 0 if word.lower() == self.word else super().parse_word(word)
 
     def show(self, value: int) -> str:
-        return str(value) if value else "auto"
+        return str(value) if value else self.word
 
 
 @dataclass(frozen=True)

@@ -5,8 +5,8 @@
     settings.on_change("maxclients", apply)         # called after CONFIG SET; may raise OptionError
     settings.set_many([(b"maxclients", b"50")])     # atomic; raises CommandError
 
-The command line overrides the file, which overrides the defaults. Values are immutable, so a change is one assignment
-and a rollback is another.
+The command line overrides the file, which overrides the cluster's values (`sharing`) and the defaults. Values are
+immutable, so a change is one assignment and a rollback is another.
 
 `rewrite` edits the file minimally: it keeps comments, order and lines that are still correct, replaces outdated lines
 in place, and appends missing options. It verifies the result by parsing it, so includes and repeated options need no
@@ -18,12 +18,14 @@ Invariant (`check`): every option's value round-trips through its type's formatt
 from __future__ import annotations
 
 import difflib
+import hashlib
 import os
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 
 from redraft.common.glob import matcher
+from redraft.config import sharing
 from redraft.config.access_rules import (
     DEFAULT_USER,
     USER,
@@ -101,6 +103,8 @@ class Settings:
     hz: int
     initial_cluster: str
     initial_shards: int
+    recommended: bool
+    auto_spread: int
     auto_split: int
     auto_split_load: int
     move_rest: int
@@ -214,6 +218,15 @@ class Settings:
         self.user_lines: list[Line] = []
         """The `user` lines of the configuration and of `aclfile`, except those that only set `requirepass`."""
         self.user_sources = UserSources()
+        self.is_gateway = False
+        self.own: dict[Option, Any] = {}
+        """What the file and the command line have set."""
+        self.declared: dict[str, str] = {}
+        """The shared options among those."""
+        self.inherited: dict[str, str] = {}
+        """The cluster's values."""
+        self._defaults: dict[Option, Any] = {}
+        """What those and `recommended` give the other options."""
         self._on_change: dict[str, list[Callable[[], None]]] = {}
         for option in OPTIONS:
             setattr(self, option.attribute, option.default_value)
@@ -297,9 +310,45 @@ class Settings:
         """Return the CONFIG SET arguments that set `options` to their current values."""
         return [(option.name.encode(), os.fsencode(option.kind.show(self.value(option)))) for option in options]
 
-    def text(self) -> str:
-        """Format all effective options as a configuration file."""
-        shown = [option for option in OPTIONS if not option.ignored_reason and not option.hidden]
+    def inherit(self, values: dict[str, str]) -> None:
+        """Take the cluster's values, before the node is built."""
+        self._assign(self._new_defaults(values))
+
+    def follow(self, values: dict[str, str]) -> list[str]:
+        """Take the cluster's values at run time, and describe the outcomes. A changed one overrides CONFIG SET."""
+        new = {option: value for option, value in self._new_defaults(values).items() if value != self.value(option)}
+        outcomes = [f"{each.name} changes at the next start" for each in new if each.name in sharing.AT_START]
+        new = {option: value for option, value in new.items() if option.name not in sharing.AT_START}
+        with suppress(CommandError):  # some are valid only together
+            self._change(new)
+        for option, value in new.items():
+            try:
+                self._change({option: value})
+                outcomes += self._lines(option)
+            except CommandError as error:
+                outcomes.append(f"{option.name} is not applied: {error}")
+        return outcomes
+
+    def _new_defaults(self, inherited: dict[str, str]) -> dict[Option, Any]:
+        old, new = self._defaults, sharing.defaults_for(self.own, inherited, is_gateway=self.is_gateway)
+        self.inherited, self._defaults = inherited, new
+        changed = [each for each in old | new if old.get(each) != new.get(each) and each not in self.own]
+        return {each: new.get(each, each.default_value) for each in changed}
+
+    def shared_values(self) -> dict[str, str]:
+        """The shared options that differ from their defaults, for comparing nodes. New command names are secret."""
+        options = [BY_NAME[name] for name in sorted(sharing.SHARED)]
+        found = sharing.encode({each: self.value(each) for each in options if self.value(each) != each.default_value})
+        if self.rename_command:
+            digest = hashlib.sha256(ascii(sorted(self.rename_command)).encode()).hexdigest()
+            found["rename-command"] = f"variant {digest[:4]}"
+        return found
+
+    def text(self, *, inherits: bool = False) -> str:
+        """Format all effective options as a configuration file. One that `inherits` leaves out the shared options
+        that this one does not set."""
+        omitted = sharing.SHARED.difference(self.declared) if inherits else ()
+        shown = [each for each in OPTIONS if not (each.ignored_reason or each.hidden or each.name in omitted)]
         lines = [line for option in shown for line in self._lines(option)]
         passwords = [line for _, line in self.password_lines()]
         users = {line.words[0]: line.words for line in (*passwords, *self.user_lines)}
@@ -354,8 +403,11 @@ class Settings:
         """
         self._on_change.setdefault(BY_NAME[name].name, []).append(callback)
 
-    def parse_changes(self, pairs: Sequence[tuple[bytes, bytes]], fixed: Collection[str] = ()) -> dict[Option, Any]:
-        """Parse the values of a CONFIG SET. Options named in `fixed` may not change. Raises CommandError."""
+    def parse_changes(
+        self, pairs: Sequence[tuple[bytes, bytes]], fixed: Collection[str] = (), free: Collection[str] = ()
+    ) -> dict[Option, Any]:
+        """Parse the values of a CONFIG SET. Options named in `fixed` may not change, and those in `free` may. Raises
+        CommandError."""
         new: dict[Option, Any] = {}
         chosen: list[tuple[str, Option, str]] = []
         for raw_name, raw_value in pairs:
@@ -374,13 +426,15 @@ class Settings:
                 new[option] = option.kind.parse(split_argument(option.kind, argument), self.value(option))
             except OptionError as error:
                 raise CommandError(_FAILED % (name, error)) from None
-            if (option.is_fixed or option.name in fixed) and new[option] != self.value(option):
+            if (option.is_fixed or option.name in fixed) and name not in free and new[option] != self.value(option):
                 raise CommandError(_FAILED % (name, _IMMUTABLE))
         return new
 
     def set_many(self, pairs: Sequence[tuple[bytes, bytes]]) -> None:
         """CONFIG SET: apply all changes atomically. Raises CommandError with Redis's text."""
-        new = self.parse_changes(pairs)
+        self._change(self.parse_changes(pairs))
+
+    def _change(self, new: dict[Option, Any]) -> None:
         old = {option: self.value(option) for option in new}
         self._assign(new)
         if self._redirects_without_cluster():
@@ -412,7 +466,8 @@ class Settings:
             raise CommandError(_NO_FILE)
         try:
             old = read_text(path) if os.path.exists(path) else ""
-            write_atomically(path, self.rewritten(old, path, users))
+            write_atomically(path, text := self.rewritten(old, path, users))
+            self._declare(self._parse(text, path).own)
         except OSError as error:
             raise CommandError(_NOT_WRITTEN % error.strerror) from error
         except UserError as error:
@@ -443,6 +498,8 @@ class Settings:
                 continue
             lines.extend(self._lines(option))
         text = "\n".join(lines)
+        if BY_NAME["recommended"] in self._differing(text, path):  # it decides what else is missing
+            text = text.rstrip("\n") + "\n" + self.overrides([BY_NAME["recommended"]])
         missing = self._differing(text, path)
         if missing:
             text = text.rstrip("\n") + "\n" if text.strip() else ""
@@ -475,7 +532,7 @@ class Settings:
 
     def _apply(self, lines: Iterable[Line], file: str = "", acl_dir: str = "") -> None:
         """Apply the lines of `file` and others; `acl_dir` overrides `dir` for the aclfile. Raises UserError."""
-        seen: set[Option] = set()
+        seen: dict[Option, None] = {}
         users: list[Line] = []
         from_parent = None
         for line in lines:
@@ -502,14 +559,20 @@ class Settings:
                 value = option.kind.parse(words, self.value(option), adding=option in seen)
             except OptionError as error:
                 raise line.error(error) from None
-            seen.add(option)
+            seen[option] = None
             setattr(self, option.attribute, value)
+        self._declare({option: self.value(option) for option in seen})
+        self.inherit(self.inherited)
         if from_parent is None:
             self._read_users(users, file, acl_dir or self.dir)
         else:  # `requirepass` may have changed since the parent read these lines
             self.user_sources = from_parent
             passwords = {line.words for _, line in self.password_lines()}
             self.user_lines = [line for line in users if line.words not in passwords]
+
+    def _declare(self, values: dict[Option, Any]) -> None:
+        self.own |= values
+        self.declared = sharing.encode(self.own)
 
     def _read_users(self, users: list[Line], file: str, acl_dir: str) -> None:
         """Combine the `user` lines with those of `aclfile`. Raises UserError."""
@@ -533,6 +596,7 @@ class Settings:
 
     def _parse(self, text: str, path: str) -> Settings:
         parsed = Settings()
+        parsed.inherited, parsed.is_gateway = self.inherited, self.is_gateway
         parsed._apply(parse_text(text, path), path, self.dir)
         return parsed
 
@@ -544,7 +608,11 @@ class Settings:
         parsed = self._parse(text, path)
         parsed.acl_recovery_password = self.acl_recovery_password  # Never persisted: it is meant for one run.
         parsed.bootstrap = self.bootstrap  # Never persisted: that would defeat `require-bootstrap`.
-        return [option for option in OPTIONS if parsed.value(option) != self.value(option)]
+        unset = [each for each in OPTIONS if each not in parsed.own and each not in self.own]
+        # Nor is a value that the node has only from its cluster or from `recommended`.
+        implied = {each for each in unset if each.name in sharing.AT_START}
+        implied |= {each for each in unset if each in self._defaults and self._defaults[each] == self.value(each)}
+        return [each for each in OPTIONS if parsed.value(each) != self.value(each) and each not in implied]
 
     def _replaced(self, lines: list[str], stale: set[Option]) -> set[Option]:
         """Return the stale options that `lines` already set."""

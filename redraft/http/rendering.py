@@ -11,6 +11,7 @@ from typing import Any
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from starlette.responses import HTMLResponse, Response
 
+from redraft.cluster.capacity import describe_tolerance
 from redraft.cluster.descriptions import format_slots
 from redraft.common.plural import counted
 from redraft.http.plots import format_quantity
@@ -49,6 +50,7 @@ _ENVIRONMENT = Environment(
     auto_reload=False,
 )
 _ENVIRONMENT.filters.update(
+    tolerance=describe_tolerance,
     counted=counted,
     slots=format_slots,
     quantity=format_quantity,

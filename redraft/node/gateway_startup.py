@@ -32,6 +32,8 @@ def start_gateway(
 ) -> tuple[Node, GatewayStorage]:
     """Return a gateway that is ready to dial the members. `address` is where its clients reach it. Raises
     StorageError."""
+    settings.is_gateway = True
+    settings.inherit(description.settings)
     storage, table = GatewayStorage(description), CommandTable(TABLE)
     refuse_member_commands(table)
     groups = [GroupId(FIRST_SHARD_GROUP + index) for index in range(description.shards)]

@@ -40,6 +40,7 @@ from redraft.node.loop.tick import TickLoop
 from redraft.node.loop.timing import TimingComponents
 from redraft.node.loop.write_stall import WriteStall
 from redraft.node.placement.auto_split import AutoSplit
+from redraft.node.placement.cluster_settings import ClusterSettings
 from redraft.node.placement.failover import Failover
 from redraft.node.placement.leader_balancer import LeaderBalancer
 from redraft.node.placement.leader_transfer import LeaderTransfers
@@ -94,11 +95,12 @@ class MigrationComponents:
 
 
 class PlacementComponents:
-    """Reconciles members, replicas, leaders and the shard count with the cluster metadata."""
+    """Reconciles members, replicas, leaders, the shard count and the settings with the cluster metadata."""
 
     def __init__(self, node: NodeCore[ShardContext]) -> None:
         self.auto_split = AutoSplit(node)
-        self.reconciler = Reconciler(node)
+        self.settings = ClusterSettings(node)
+        self.reconciler = Reconciler(node, self.settings)
         self.membership = Membership(node, self.reconciler)
         self.leader_balancer = LeaderBalancer(node)
         self.leader_transfers = LeaderTransfers(node)

@@ -31,7 +31,7 @@ from redraft.cluster.placement import first_members
 from redraft.common.clock import SystemClock
 from redraft.common.plural import counted
 from redraft.config.settings import Settings
-from redraft.errors import CORRUPTION_ADVICE, OLD_COPY, CorruptDataError, OldCopyError
+from redraft.errors import CORRUPTION_ADVICE, OLD_COPY, CorruptDataError, OldCopyError, StorageError
 from redraft.ids import METADATA_GROUP, GroupId, NodeId
 from redraft.levels import LOG_CHECKSUMS, SIDELOADING
 from redraft.node.base.credentials import Cluster
@@ -126,6 +126,7 @@ class App(BaseApp):
             settings, members, settings.announce_address or bound, certificates, listeners
         ) as directory:
             address = settings.announce_address or members.get(NodeId(directory.identity.node_id)) or bound
+            settings.inherit(directory.identity.settings)
             groups = shard_groups(directory.identity)
             used_bytes = sum(map(bytes_of_files, (directory.log_path, *map(directory.image_path, groups))))
             disk = self._disk = Disk(directory.path, used_bytes, len(settings.shared_port_nodes) or 1)
@@ -216,6 +217,8 @@ class App(BaseApp):
         node.network.members.mark_outdated = lambda: directory.set_identity(
             structs.replace(directory.identity, outdated=True)
         )
+        node.placement.settings.first_version = identity.settings_version
+        node.placement.settings.save = partial(_save_settings, directory)
         if identity.founding:
             others = [NodeId(number) for number in identity.first_voters if number != identity.node_id]
             node.network.bootstrap.begin(
@@ -332,6 +335,13 @@ class App(BaseApp):
         persistence.sync_if_needed()
         if (promises := node.network.state_loss.peer_watermarks.take_unsaved()) is not None:
             self._watermark_file.keep(promises)
+
+
+def _save_settings(directory: DataDirectory, values: dict[str, str], version: int) -> None:
+    try:
+        directory.set_identity(structs.replace(directory.identity, settings=values, settings_version=version))
+    except StorageError as error:
+        log.warning("cannot save the cluster's settings, so the next start takes them from the log: %s", error)
 
 
 def maybe_raise_format(node: Node, directory: DataDirectory, store: LogStore) -> None:

@@ -88,6 +88,9 @@ class NodeIdentity(msgspec.Struct, frozen=True):
     """The members' incarnations, as reported when this node joined."""
     inherits_password: bool = False
     """Whether `access.state` holds the default user's password (`server.startup.access_file`)."""
+    settings: dict[str, str] = {}
+    settings_version: int = 0
+    """The values that the node last took from its cluster, and the metadata version that had them."""
 
 
 class DataDirectory(LockedDirectory):

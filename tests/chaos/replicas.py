@@ -24,7 +24,9 @@ def shuffle(nodes: Nodes, random_: random.Random, wait: Callable[[float], None])
         there = nodes.shards.there()
         for shard in random_.sample(range(1, there + 1), min(there, SHARDS)):
             chosen = [str(nodes.id_of(node)) for node in random_.sample(nodes.ids, min(COPIES, len(nodes.ids)))]
-            nodes.ask(random_.choice(nodes.ids), "REDRAFT", "REPLICAS", str(shard), *chosen, seconds=ASKING_SECONDS)
+            nodes.ask(
+                random_.choice(nodes.ids), "REDRAFT", "REPLICAS", str(shard), *chosen, "FORCE", seconds=ASKING_SECONDS
+            )
         wait(random_.choice(PAUSES_SECONDS))
         node = random_.choice(nodes.ids)
         nodes.kill(node)

@@ -197,7 +197,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
 
     def leaders_have_accurate_clocks(self) -> bool:
         """Whether every replaceable leader has a wall clock as accurate as the majority's."""
-        if self._cluster.copies == 1:
+        if 1 in (self._cluster.copies, *self._cluster.replica_counts):
             return True
         leaders = [self._cluster.leader(group) for group in self._cluster.groups[1:]]
         return all(
@@ -244,7 +244,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             return
         self._may_transfer = True
         if self._leaders_are_balanced():
-            self._cluster.invariants.expects_stable_leader = not self._cluster.copies  # replica moves change leaders
+            self._cluster.invariants.expects_stable_leader = not (self._cluster.copies or self._cluster.replica_counts)
             self._next()
         else:
             self._cluster.events.after(SECOND, self._begin_loads)

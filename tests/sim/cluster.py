@@ -87,6 +87,8 @@ class Cluster:
         self.first_groups = self.groups
         """The initial shards."""
         self.copies = copies
+        self.replica_counts: tuple[object, ...] = ()
+        """The values to which the run may change `replicas`."""
         self.around_entry: Callable[..., AbstractContextManager[None]] = lambda _shard, _entry: nullcontext()
         """Encloses each application of a shard's entry."""
         self.initial_level = NEWEST
@@ -452,9 +454,9 @@ class Cluster:
             shards = [[machine.shard_ctx(group) for machine in there] for group in self.groups[1:]]
             if not (self._moves_are_over() and self._transactions_are_over()):
                 return False
-            if not self.copies and not all(shard_ctx.shard.is_held for each in shards for shard_ctx in each):
+            if not table.copies and not all(shard_ctx.shard.is_held for each in shards for shard_ctx in each):
                 return False  # the newest member still lacks a replica
-            if self.copies and (
+            if table.copies and (
                 next_placement(table) or any(each.leaving or each.left for each in table.shards.values())
             ):
                 return False

@@ -62,7 +62,7 @@ class DirectoryChaos:
         others = [cluster.machine_of(node) for node in cluster.members() if node != machine.id]
         if len(others) < 2 or not all(map(self._is_whole, (machine, *others))):
             return False
-        if cluster.copies == 1:
+        if 1 in (cluster.copies, *cluster.replica_counts):
             return False  # it could become a shard's only replica at any time
         for group in cluster.groups:
             facts = cluster.invariants.groups[group]

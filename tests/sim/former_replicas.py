@@ -61,7 +61,7 @@ class FormerReplicas(RecurringEvents):
                 self._roll_back(machine, copy)
                 return
             for group in _held(machine) if machine.running else ():  # it may have gained a replica
-                SingleRequest(cluster, machine, ("REDRAFT", "REPLICAS", int(group), *transfer_candidates))
+                SingleRequest(cluster, machine, ("REDRAFT", "REPLICAS", int(group), *transfer_candidates, "FORCE"))
             events.after(LOOK_NS, poll)
 
         poll(None)
@@ -120,7 +120,7 @@ class FormerReplicas(RecurringEvents):
                 elif shard_ctx.lifecycle.ignores_raft and group not in given and self._random.random() < 0.03:
                     given.add(group)
                     nodes = sorted([machine.id, *self._random.sample(others, cluster.copies - 1)])
-                    SingleRequest(cluster, machine, ("REDRAFT", "REPLICAS", int(group), *nodes))
+                    SingleRequest(cluster, machine, ("REDRAFT", "REPLICAS", int(group), *nodes, "FORCE"))
             events.after(FAST_POLL_NS, fast_poll)
 
         fast_poll(None)

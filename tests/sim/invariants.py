@@ -220,10 +220,12 @@ class Invariants:
         # A node removed while isolated has stale metadata.
         table = max((machine.node.config.metadata for machine in self._cluster.up()), key=lambda table: table.version)
         machines = [machine for machine in self._cluster.up() if machine.id in table.nodes]
+        limit = int(table.settings.values.get("once-limit", 0))
+        require(not limit or {each.node.settings.once_limit for each in machines} == {limit}, "a node lacks a setting")
         for group, record in table.shards.items():
             holding = {machine.id for machine in machines if machine.shard_ctx(group).shard.is_held}
             require(holding == {*record.replicas}, f"nodes {holding} hold shard {group}, but the metadata has {record}")
-            wanted = min(self._cluster.copies or len(machines), len(machines))
+            wanted = min(table.copies or len(machines), len(machines))
             require(len(holding) == wanted, f"{len(holding)} nodes hold shard {group}, expected {wanted}")
 
     def roll_back(self, machine: Machine) -> None:

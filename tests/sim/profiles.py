@@ -69,6 +69,7 @@ PROFILES: dict[str, dict[str, Any]] = {
             "move",
         },
     },
+    "replica-counts": {"changes_replicas": True},
     # The features of `sim.feature_pairs` at once, with few faults. Add --shards and --copies.
     "all-features": {
         "gateways": 1, "migrations": True, "transactions": True, "shared_keys": True, "has_budgets": True,

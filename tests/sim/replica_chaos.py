@@ -1,4 +1,4 @@
-"""Reassigns replicas of partially replicated shards at random, in addition to automatic placement."""
+"""Reassigns replicas at random, in addition to automatic placement, and changes their number."""
 
 from __future__ import annotations
 
@@ -39,11 +39,21 @@ class ReplicaChaos:
         random, cluster = self._random, self._cluster
         up = [machine for machine in cluster.up() if not machine.paused]
         members = cluster.members()
-        if up and len(members) > cluster.copies:
+        if up and cluster.replica_counts and random.random() < 0.3:
+            count = random.choice(cluster.replica_counts)
+            cluster.note_event(None, f"set replicas to {count}")
+            SingleRequest(
+                cluster,
+                random.choice(up),
+                ("REDRAFT", "CONFIGURE", "replicas", count, "once-limit", random.randrange(10**6, 10**7)),
+            )
+        elif up and 0 < (copies := up[0].node.config.metadata.copies) < len(members):
             shard = random.randrange(len(cluster.groups) - 1) + FIRST_SHARD_GROUP
-            nodes = sorted(random.sample(members, cluster.copies))
+            nodes = sorted(random.sample(members, copies))
             cluster.note_event(None, f"assign shard {shard} to nodes {nodes}")
-            command = ("REDRAFT", "REPLICAS", shard, *nodes) if random.random() < 0.8 else ("REDRAFT", "REBALANCE")
+            command = (
+                ("REDRAFT", "REPLICAS", shard, *nodes, "FORCE") if random.random() < 0.8 else ("REDRAFT", "REBALANCE")
+            )
             SingleRequest(
                 cluster, random.choice(up), command, lambda reply: cluster.note_event(None, f"replica move: {reply!r}")
             )

@@ -205,7 +205,9 @@ class Run:
         self.gateways = Gateways(self.cluster, features.gateways)
         if self.cluster.gateways:
             self.moves.append(self.gateways)
-        if copies:
+        if parameter("changes_replicas", Random(f"{seed}/replicas").random() < 0.15):
+            self.cluster.replica_counts = Random(f"{seed}/counts").choice(((2, 3, "all"), (3, 5), (1, 2, 3, "all")))
+        if copies or self.cluster.replica_counts:
             self.moves.append(ReplicaChaos(self.cluster))
         self.slot_chaos = SlotChaos(self.cluster) if features.migrations else None
         if self.slot_chaos is not None:

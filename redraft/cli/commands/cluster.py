@@ -21,6 +21,7 @@ from redraft.cli.commands.replicas import (
     rebalance_replicas,
     remove_node,
     replicas,
+    stored_settings,
 )
 from redraft.cli.commands.slots import (
     MEASURES,
@@ -54,13 +55,15 @@ from redraft.cli.common.health_check import (
     NO_LEADER,
     STATUSES,
     HealthReport,
+    capacity_fields,
     check_cluster,
     check_node,
+    describe_capacity,
     members,
     shard_rows,
 )
 from redraft.cli.common.parser import Parser
-from redraft.cli.common.survey import peer_connector
+from redraft.cli.common.survey import peer_connector, read_overview
 from redraft.cli.common.tables import format_cell, format_table, size
 from redraft.cli.common.versions import (
     is_unsupported,
@@ -70,6 +73,7 @@ from redraft.cli.common.versions import (
     warn_of_eviction,
 )
 from redraft.cluster.advice import advise
+from redraft.cluster.capacity import describe_tolerance
 from redraft.cluster.view import name_shards
 from redraft.error_codes import NO_QUORUM
 from redraft.errors import EXIT_UNKNOWN_OUTCOME, EXIT_UNREACHABLE, MESSAGE_SEPARATOR, UserError
@@ -244,6 +248,8 @@ def run(name: str, words: list[str]) -> int:
             nodes = " ".join(map(str, shard["replicas"]))
             leaving = "".join(f", and still on {node}" for node in shard["leaving"])
             print(f"shard {shard['id']}: slots {' '.join(shard['slots'])} on nodes {nodes}{leaving}")
+        for setting, value in stored_settings(answer).items():
+            print(f"setting {setting}: {value}")
     else:
         for key, value in answer.items():
             print(f"{key}: {value}")
@@ -307,6 +313,7 @@ def _status(seen: HealthReport) -> dict[str, Any]:
         "unavailable": view.unavailable,
         "under-replicated": view.under_replicated,
         "advice": advise(view),
+        **capacity_fields(view),
     }
 
 
@@ -334,6 +341,8 @@ def _change(name: str, node: FailoverClient, again: Connector, options: argparse
             answer["replicas"] = rebalance_replicas(node, partial(FailoverClient, again), dry_run=options.dry_run)
         if options.only != "replicas":
             answer["slots"] = rebalance_slots(node, options.by or "keys", again, dry_run=options.dry_run)
+        if (view := read_overview(node)) is not None and (capacity := describe_capacity(view)):
+            print("the cluster", "; ".join(capacity), file=sys.stderr)
         return answer
     if name == "balance-leaders":
         balance_leaders(node)
@@ -372,16 +381,16 @@ def _health(options: argparse.Namespace, tls: Tls | None) -> int:
         with node:
             seen = check_node(node) if options.here else _check_cluster(node, tls)
         nodes, state, problems, line = seen.nodes, seen.state, seen.problems, seen.status_line()
-        warnings, leader = seen.warnings, seen.leader()
+        warnings, leader, view = seen.warnings, seen.leader(), seen.view
     except UserError as error:
         if error.exit_code != EXIT_UNREACHABLE:
             raise
         nodes, state, problems = [], NO_LEADER, str(error).replace(MESSAGE_SEPARATOR, "\n").splitlines()
-        line, warnings, leader = f"{state}: {'; '.join(problems)}", (), None
+        line, warnings, leader, view = f"{state}: {'; '.join(problems)}", (), None, None
     if options.json:
         answer = len([row for row in nodes if row["answers"]])
         report = {"health": state, "leader-id": leader, "nodes": len(nodes), "answer": answer, "wrong": problems}
-        print(json.dumps({**report, "warnings": warnings}))
+        print(json.dumps({**report, "warnings": warnings, **capacity_fields(view)}))
     else:
         print(line)
     return STATUSES[state]
@@ -411,6 +420,8 @@ def _print_status(answer: dict[str, Any]) -> None:
             for key in ("unavailable", "under-replicated")
         ]
         print(f"shards: {answer['shard-count']} in all, {', '.join(counts)}")
+    if answer["health"] != NO_LEADER:
+        print("the cluster", "; ".join([describe_tolerance(answer["tolerated-failures"]), *answer["notes"]]))
     print(answer["health"] + (":" if answer["wrong"] else ""))
     for sentence in answer["wrong"]:
         print(f"  {sentence}")

@@ -1,7 +1,8 @@
 """`redraft config get|set`: read and change settings on all nodes.
 
-Settings are not replicated, so a change is one CONFIG SET per node. All connections are opened and all old values read
-before the first change, because it may replace the password, and with `--processes` it also reaches other nodes.
+A change is one CONFIG SET per node, after which the shared settings are stored in the cluster. All connections are
+opened and all old values read before the first change, because it may replace the password, and with `--processes` it
+also reaches other nodes.
 """
 
 from __future__ import annotations
@@ -14,14 +15,15 @@ from enum import StrEnum
 from itertools import chain
 from typing import Any
 
-from redraft.cli.common.client import Connector, add_node_options, credentials_of, tls_of
+from redraft.cli.common.client import Connector, add_node_options, credentials_of, pairs, tls_of
 from redraft.cli.common.member_connections import Member, connect_members
 from redraft.cli.common.parser import Parser
-from redraft.cli.common.tables import format_table
+from redraft.cli.common.tables import format_cell, format_table
 from redraft.common.addresses import REDACTED, redact
 from redraft.config.file import quote
 from redraft.config.options import BY_NAME
 from redraft.config.scalar_types import Secret
+from redraft.config.sharing import CLUSTER_ONLY, SHARED
 from redraft.errors import EXIT_REFUSED, UserError
 
 EXIT_INCOMPLETE = 1
@@ -46,7 +48,11 @@ class Outcome(StrEnum):
 def build_parser() -> Parser:
     """The argument parser of `redraft config`."""
     get_examples = ("redraft config get 'maxmemory*' -a 10.0.0.1:6379", "redraft config get --diff")
-    set_examples = ("redraft config set maxmemory 4gb --rewrite", "redraft config set requirepass --stdin < FILE")
+    set_examples = (
+        "redraft config set replicas 3",
+        "redraft config set maxmemory 4gb --rewrite",
+        "redraft config set requirepass --stdin < FILE",
+    )
     parser = Parser(
         prog="redraft config", description="Read or change settings on all nodes.", examples=get_examples + set_examples
     )
@@ -148,14 +154,25 @@ def _set(members: list[Member], options: argparse.Namespace) -> int:
     previous = _read(members, options.changes[::2])
     outcomes = {member.id: Outcome.UNCHANGED for member in members}
     targets = [member for member in members if member.id in previous]
-    if len(targets) < len(members) and not options.skip_unreachable:
+    changes = [*zip(options.changes[::2], options.changes[1::2], strict=True)]
+    local = [word for pair in changes if _canonical(pair[0]) not in CLUSTER_ONLY for word in pair]
+    if not local:  # a majority suffices, and the others learn of it when they return
+        for member in members:
+            member.error = None
+        outcome = _store(targets[0], changes, is_saved=False)
+        outcomes = dict.fromkeys(outcomes, outcome)
+        status = EXIT_REFUSED if outcome is Outcome.UNCHANGED else EXIT_INCOMPLETE
+    elif len(targets) < len(members) and not options.skip_unreachable:
         failure = next(member.error for member in members if member.error)
         print("redraft: nothing was changed; use --skip-unreachable to change the other nodes", file=sys.stderr)
         status = failure.exit_code
     else:
-        outcomes |= _apply(targets, options.changes, previous)
-        if options.rewrite and not any(member.error for member in targets):
+        outcomes |= _apply(targets, local, previous)
+        is_applied = not any(member.error for member in targets)
+        if options.rewrite and is_applied:
             outcomes |= {member.id: Outcome.SAVED for member in targets if member.call("CONFIG", "REWRITE")}
+        if is_applied:
+            _store(targets[0], changes, is_saved=options.rewrite)
         status = EXIT_REFUSED if {*outcomes.values()} <= {Outcome.UNCHANGED, Outcome.REVERTED} else EXIT_INCOMPLETE
     if options.json:
         print(json.dumps({"nodes": [{**_describe(member), "result": outcomes[member.id]} for member in members]}))
@@ -163,6 +180,36 @@ def _set(members: list[Member], options: argparse.Namespace) -> int:
         rows = [{"node": member.id, "address": member.address, "result": outcomes[member.id]} for member in members]
         print("\n".join(format_table(rows)))
     return status if _report_errors(members) else 0
+
+
+def _canonical(name: str) -> str:
+    return BY_NAME[name.lower()].name if name.lower() in BY_NAME else name
+
+
+def _store(member: Member, changes: list[tuple[str, str]], *, is_saved: bool) -> Outcome:
+    """Store the shared settings in the cluster. A failure is the member's error, unless all of them are in effect."""
+    shared = {_canonical(name): value for name, value in changes if _canonical(name) in {*SHARED, *CLUSTER_ONLY}}
+    if not shared or member.client is None:
+        return Outcome.UNCHANGED
+    try:
+        overriding = pairs(member.client("REDRAFT", "CONFIGURE", *chain.from_iterable(shared.items())))
+    except UserError as error:
+        if shared.keys() & CLUSTER_ONLY:
+            member.error = error
+        else:
+            _warn(f"the change may not be stored in the cluster, so repeat it before nodes restart or join: {error}")
+        return Outcome.UNCHANGED if error.exit_code == EXIT_REFUSED and "UNKNOWN" not in str(error) else Outcome.UNKNOWN
+    for name, nodes in overriding.items():
+        if nodes and (name in CLUSTER_ONLY or not is_saved):
+            when = "" if name in CLUSTER_ONLY else " after a restart"
+            _warn(f"the configuration of node {format_cell(nodes)} also sets {name}, and wins{when}; remove it there")
+    if "replicas" in shared and member.call("CONFIG", "GET", "auto-rebalance") == [b"auto-rebalance", b"no"]:
+        _warn("auto-rebalance is off, so run redraft rebalance --only replicas to move the data")
+    return Outcome.CHANGED
+
+
+def _warn(text: str) -> None:
+    print(f"redraft: warning: {text}", file=sys.stderr)
 
 
 def _apply(members: list[Member], changes: list[str], previous: dict[int, dict[str, str]]) -> dict[int, Outcome]:

@@ -76,7 +76,7 @@ def run(words: list[str]) -> int:
     addresses = options.addresses.split(",")
     _check(parser, addresses)
     if options.replicas and options.shards == 1 and replicas < len(addresses):
-        parser.error(f"--replicas {replicas} needs --shards 2 or more: a single shard is on every node")
+        parser.error(f"--replicas {replicas} needs --shards 2 or more; or use redraft config set replicas afterwards")
     if options.replicas and replicas > len(addresses):
         print(
             f"redraft: warning: shards have {len(addresses)} of {replicas} replicas until nodes join", file=sys.stderr

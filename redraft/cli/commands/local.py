@@ -17,12 +17,15 @@ import msgspec
 
 from redraft.cli.common.argument_types import local_directory
 from redraft.cli.common.parser import Parser
+from redraft.common.addresses import LAST_PORT
 from redraft.common.plural import counted
+from redraft.config.file import quote
 from redraft.config.settings import Settings
 from redraft.errors import EXIT_USAGE, StorageError, UserError
 from redraft.server.net.listeners import check_ports
 from redraft.server.processes.local_cluster import Child, LocalCluster
 from redraft.server.processes.supervisor_lock import supervisor_lock
+from redraft.server.startup.gateway import MEMBER_OPTIONS
 from redraft.storage.directory import make_directory, read_identity, sync_directory, sync_file
 
 FILE, PROCESSES_FILE = "local.json", "processes.json"
@@ -36,7 +39,7 @@ PER_NODE_OPTIONS = (
     "rejoin", "announce-address", "processes",
 )  # fmt: skip
 """Options that differ from node to node: `redraft local` sets them, so the user may not."""
-FIRST_PORT = 7001
+FIRST_PORT, GATEWAY_PORT = 7001, 6379
 MAX_NODES = 99
 
 
@@ -55,7 +58,10 @@ def build_parser() -> Parser:
         prog="redraft local",
         description="Run a cluster on this machine. Reuse the directory to restart the same cluster.",
         epilog="Options after -- are passed to every node.",
-        examples=("redraft local --dir /tmp/cluster", "redraft local --dir /tmp/cluster -- --appendfsync everysec"),
+        examples=(
+            "redraft local --dir demo --gateway --recommended",
+            "redraft local --dir /tmp/cluster -- --appendfsync everysec",
+        ),
     )
     parser.add_argument("--dir", required=True, type=local_directory, help="the parent of the nodes' data directories")
     parser.add_argument("--nodes", type=int, help="the number of nodes (default: as in the previous run, or 3)")
@@ -66,6 +72,11 @@ def build_parser() -> Parser:
             f"{FIRST_PORT})"
         ),
     )  # fmt: skip
+    parser.add_argument(
+        "--gateway", type=int, nargs="?", const=GATEWAY_PORT, metavar="PORT",
+        help=f"also run a gateway, which hides failovers from clients; 0 picks a free port (default: {GATEWAY_PORT})",
+    )  # fmt: skip
+    parser.add_argument("--recommended", action="store_true", help="give the cluster the recommended settings")
     parser.add_argument("options", nargs="*", metavar="-- OPTION", help="options of `redraft server` for every node")
     return parser
 
@@ -74,7 +85,16 @@ def run(arguments: list[str]) -> int:
     """Run the nodes until stopped, and return the exit status. Raises UserError, StorageError."""
     parser = build_parser()
     options = parser.parse_args(arguments)
+    options.options += ["--recommended", "yes"] if options.recommended else []
     settings = _settings(options.options)
+    if options.gateway and not 0 < options.gateway <= LAST_PORT:
+        parser.error(f"--gateway needs a port from 0 to {LAST_PORT}")
+
+    def check(ports: list[int]) -> None:
+        if options.gateway in ports:
+            parser.error(f"port {options.gateway} belongs to a node; give --gateway another")
+        check_ports(settings, [*ports, options.gateway] if options.gateway else ports)
+
     path = Path(options.dir)
     check_directory_mode(path, FILE)
     with ExitStack() as stack:
@@ -83,11 +103,14 @@ def run(arguments: list[str]) -> int:
             _check_complete(path, options.nodes)
             lock = stack.enter_context(supervisor_lock(path))
             # Another process that listens on one of the ports would be mistaken for our node.
-            plan = make_plan(path / FILE, options.nodes, options.port, lambda ports: check_ports(settings, ports))
+            plan = make_plan(path / FILE, options.nodes, options.port, check)
         except OSError as error:
             raise StorageError(f"the directory {path} cannot be used: {error.strerror or error}") from error
         secret = settings.cluster_secret or plan.secret.encode()
         children = _children(path, plan, settings, options.options)
+        if options.gateway is not None:
+            port = options.gateway or min({*_free_ports(len(plan.ports) + 1)} - {*plan.ports})
+            children.append(_gateway(port, children, settings, secret))
         return LocalCluster(children, lock, settings.requirepass, secret=secret).run()
 
 
@@ -105,6 +128,14 @@ def _children(path: Path, plan: Plan, settings: Settings, words: list[str]) -> l
         )
         for number, port in enumerate(plan.ports, 1)
     ]  # fmt: skip
+
+
+def _gateway(port: int, nodes: list[Child], settings: Settings, secret: bytes) -> Child:
+    """A gateway of the nodes, with those of their options that apply to it."""
+    omitted = {*PER_NODE_OPTIONS, *MEMBER_OPTIONS, "http-port", "aclfile"}
+    text = settings.overrides([each for each in settings.own if each.name not in omitted])
+    arguments = "--port", str(port), "--gateway", ",".join(each.address for each in nodes)
+    return Child("gw", f"127.0.0.1:{port}", arguments, f"{text}cluster-secret {quote(os.fsdecode(secret))}\n", True)
 
 
 def _settings(words: list[str]) -> Settings:

@@ -134,7 +134,8 @@ def _children(settings: Settings, plan: Plan, port: int, local_host: str, machin
     """The child processes to run on this machine. Raises UserError."""
     count = len(plan.ports)
     machine, here = _machine(settings, port, machines)
-    common = settings.text() + settings.overrides(each for each in OPTIONS if each.ignored_reason or each.hidden)
+    common = settings.text(inherits=True)
+    common += settings.overrides(each for each in OPTIONS if each.ignored_reason or each.hidden)
     common += settings.user_sources.directive(parent_run=secrets.token_hex(8))
     max_machine = max(machines, default=machine)
     members = _members(machines or {machine: here}, count)

@@ -165,10 +165,18 @@ def _retry_while_progressing(
             before_retry(table)
 
 
+def stored_settings(table: dict[str, Any]) -> dict[str, Any]:
+    """The settings in a version of the cluster metadata. Older versions report none."""
+    return {"replicas": table["replicas"] or "all", **table["settings"]} if "replicas" in table else {}
+
+
 def differences(before: dict[str, Any], after: dict[str, Any]) -> Iterator[str]:
     """Describe each difference between two versions of the cluster metadata."""
     if before["level"] != after["level"]:
         yield f"the feature level is {after['level']}, and was {before['level']}"
+    earlier, later = stored_settings(before), stored_settings(after)
+    for name in sorted({name for name, _ in earlier.items() ^ later.items()}):
+        yield f"setting {name} is {later.get(name, 'unset')}, and was {earlier.get(name, 'unset')}"
     for kind, rows in (("node", "nodes"), ("shard", "shards")):
         old, new = ({row["id"]: row for row in table[rows]} for table in (before, after))
         for number in sorted({*old, *new}):

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from redraft.cli.common.client import NodeClient, pairs
 from redraft.cli.common.survey import Connect, Probe, Survey, best_view, read_report, survey
 from redraft.cli.common.versions import Row, read_shards
+from redraft.cluster.capacity import describe_tolerance
 from redraft.cluster.reports import MemberStatus
 from redraft.cluster.view import ClusterView, NodeSummary
 from redraft.cluster.view_assembly import (
@@ -53,7 +54,8 @@ class HealthReport(NamedTuple):
 
     def status_line(self) -> str:
         """A one-line summary, including warnings."""
-        return "; warning: ".join([self._summary(), *self.warnings])
+        capacity = [] if self.view is None or self.state == NO_LEADER else describe_capacity(self.view)
+        return "; warning: ".join(["; ".join([self._summary(), *capacity]), *self.warnings])
 
     def _summary(self) -> str:
         if self.problems:
@@ -66,6 +68,16 @@ class HealthReport(NamedTuple):
         leaders = f"all {len(shards)} shards have a leader" if len(shards) > 1 else f"node {shards[0].leader} leads"
         count = len(self.nodes)
         return f"{self.state}: {leaders}, " + (f"all {count} nodes answer" if count > 1 else "single-node cluster")
+
+
+def describe_capacity(view: ClusterView) -> list[str]:
+    """How many failures the cluster survives, and what adding nodes would not solve."""
+    return [] if view.tolerated_failures is None else [describe_tolerance(view.tolerated_failures), *view.notes]
+
+
+def capacity_fields(view: ClusterView | None) -> Row:
+    """The same for JSON."""
+    return {"tolerated-failures": view and view.tolerated_failures, "notes": view.notes if view else []}
 
 
 def members(node: NodeClient, connect: Connect) -> tuple[list[Row], bool]:

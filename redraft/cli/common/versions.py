@@ -28,6 +28,7 @@ def read_table(node: CommandSender, version: int | None = None) -> Row:
     table = pairs(node("REDRAFT", "TABLE", *([] if version is None else [str(version)])))
     table["nodes"] = maps(table["nodes"])
     table["shards"] = maps(table["shards"])
+    table["settings"] = pairs(table.get("settings", []))
     table.setdefault("moves", [])
     table.setdefault("last-move", 0)
     for shard in table["shards"]:

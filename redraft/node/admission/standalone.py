@@ -13,7 +13,8 @@ CLUSTER_DISABLED = "ERR This instance has cluster support disabled"
 
 def is_cluster_enabled(node: NodeState[ShardState]) -> bool:
     """The value of `cluster_enabled` in INFO."""
-    return node.settings.advertise_cluster and (node.is_sharded() or node.settings.redirect == "moved")
+    shows_shards = node.is_sharded() and not node.config.metadata.hides_shards
+    return node.settings.advertise_cluster and (shows_shards or node.settings.redirect == "moved")
 
 
 def check_advertised(settings: Settings, session: Session, command: Command) -> None:

@@ -70,7 +70,7 @@ def _cancel(context: SessionContext, argv: list[bytes], wanted: bytes | None) ->
         found = numbers()
         for number in found[:-1]:
             node.network.proposals.propose(CancelMove(number), lambda _: None)
-        return node.placement.membership.change_moves(context.session, last, lambda: len(found))
+        return node.placement.membership.commit(context.session, last, lambda: len(found))
 
     return submit_plan(context, argv, plan, ask)
 
@@ -119,7 +119,7 @@ def _import(context: SessionContext, argv: list[bytes]) -> Any:
         return _task_id(node, max(numbers)) if numbers else CommandError(_ALREADY_OWNER)
 
     def ask(change: MoveSlots) -> Any:
-        return node.placement.membership.change_moves(context.session, change, task_id)
+        return node.placement.membership.commit(context.session, change, task_id)
 
     return submit_plan(context, argv, plan, ask)
 

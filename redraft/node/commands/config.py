@@ -9,11 +9,15 @@ from functools import partial
 from types import NoneType
 from typing import Any
 
+from redraft.cluster.changes import Configure
 from redraft.commands import errors
 from redraft.commands.table import command, container
-from redraft.config.options import FOR_CONFIG
+from redraft.config import sharing
+from redraft.config.options import BY_NAME, FOR_CONFIG, Option
 from redraft.config.scalar_types import Secret
+from redraft.error_codes import LEVEL_TOO_LOW
 from redraft.errors import CommandError
+from redraft.levels import CLUSTER_SETTINGS
 from redraft.node.base.shared_config import ConfigRequest, RewriteConfig, SetConfig
 from redraft.node.node import Node, SessionContext
 from redraft.node.sessions.blocked import Blocked, WaitKind
@@ -23,6 +27,8 @@ from redraft.node.users.editor import Edit
 from redraft.resp.reply import OK, Map
 
 log = logging.getLogger("redraft.node")
+
+_REPLICAS = BY_NAME["replicas"]
 
 _sub = partial(command, flags="admin noscript loading stale", group="server", traits="in_place")
 
@@ -34,10 +40,17 @@ container("CONFIG", -2, group="server", since="2.0.0", summary="Read and change 
     history="7.0.0 Takes several patterns", traits="in_place while_unconfirmed",
 )  # fmt: skip
 def get(context: SessionContext, argv: list[bytes]) -> Any:
-    found = context.node.settings.get(argv[2:])
+    found = [
+        (name, _REPLICAS.kind.show(_current(context.node, _REPLICAS)) if name.lower() == _REPLICAS.name else value)
+        for name, value in context.node.settings.get(argv[2:])
+    ]
     if context.node.users.why_untrusted(context.session.user):
         found = [(name, value) for name, value in found if not _may_be_secret(name)]
     return Map([(name.encode(), os.fsencode(value)) for name, value in found])
+
+
+def _current(node: Node, option: Option) -> Any:
+    return node.placement.settings.replicas() if option is _REPLICAS else node.settings.value(option)
 
 
 def _may_be_secret(name: str) -> bool:
@@ -65,9 +78,56 @@ def _passwords(argv: list[bytes]) -> Iterator[int]:
     history="7.0.0 Takes several options", secrets=_passwords,
 )  # fmt: skip
 def set_(context: SessionContext, argv: list[bytes]) -> Any:
+    node, pairs = context.node, _pairs(argv)
+    local = [pair for pair in pairs if pair[0].decode("latin-1").lower() not in sharing.CLUSTER_ONLY]
+    if local != pairs:
+        values, level = node.settings.parse_changes(pairs, free=sharing.CLUSTER_ONLY), node.config.metadata.level
+        if not (local or context.in_transaction or node.is_gateway or level < CLUSTER_SETTINGS):
+            return node.placement.membership.commit(context.session, _as_change(values), None)
+        # As for any fixed option, repeating the current value is allowed.
+        for option in [each for each in values if each.name in sharing.CLUSTER_ONLY]:
+            if values[option] != _current(node, option):
+                name = f"CONFIG SET {option.name}"
+                if level < CLUSTER_SETTINGS:
+                    raise CommandError(
+                        "ERR " + LEVEL_TOO_LOW.message(command=name, level=CLUSTER_SETTINGS, current=level)
+                    )
+                raise CommandError(
+                    f"ERR {name} changes the whole cluster; send it by itself to a member, outside MULTI"
+                )
+    return _execute(context, SetConfig(local))
+
+
+def _pairs(argv: list[bytes]) -> list[tuple[bytes, bytes]]:
     if len(argv) % 2:
         raise CommandError(errors.SYNTAX)
-    return _execute(context, SetConfig(list(zip(argv[2::2], argv[3::2], strict=True))))
+    return list(zip(argv[2::2], argv[3::2], strict=True))
+
+
+def _as_change(values: dict[Option, Any]) -> Configure:
+    return Configure(sharing.encode(values), values.get(_REPLICAS))
+
+
+@command(
+    "REDRAFT CONFIGURE", -4, "noscript no_multi admin", group="server", since="7.0.0", acl="admin dangerous",
+    level=CLUSTER_SETTINGS, secrets=_passwords,
+    summary="Store shared settings in the cluster; return the nodes whose own configuration overrides each",
+)  # fmt: skip
+def configure(context: SessionContext, argv: list[bytes]) -> Any:
+    node = context.node
+    values = node.settings.parse_changes(_pairs(argv), free=sharing.CLUSTER_ONLY)
+    if unshared := [each.name for each in values if each.name not in sharing.SHARED and each is not _REPLICAS]:
+        raise CommandError(f"ERR each node has its own {unshared[0]}; use CONFIG SET, or redraft config set")
+    change = _as_change(values)
+
+    def overriding(name: str, text: str) -> list[int]:
+        table = node.config.metadata
+        return [each for each in table.nodes if table.settings.declared.get(each, {}).get(name, text) != text]
+
+    def reply() -> Map:
+        return Map([(name.encode(), overriding(name, text)) for name, text in change.settings.items()])
+
+    return node.placement.membership.commit(context.session, change, reply)
 
 
 @_sub("CONFIG RESETSTAT", 2, since="2.0.0", summary="Reset the INFO counters", traits="in_place while_unconfirmed")

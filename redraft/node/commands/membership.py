@@ -14,7 +14,7 @@ from redraft.cluster.descriptions import format_slots
 from redraft.cluster.reports import MemberStatus
 from redraft.commands import parse
 from redraft.commands.table import command
-from redraft.common.addresses import split_address
+from redraft.common.addresses import REDACTED, split_address
 from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.levels import FIRST, PEER_QUERIES
@@ -88,6 +88,7 @@ def table(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) > 2:
         version = parse.integer_in(argv[2], 0, version, f"ERR version must be between 0 and {version}")
     found = tables[version]
+    settings = {name: REDACTED if name == "rename-command" else text for name, text in found.settings.values.items()}
     nodes = [
         Map(
             [
@@ -121,6 +122,8 @@ def table(context: SessionContext, argv: list[bytes]) -> Any:
             (b"shards", shards),
             (b"moves", list(found.moves)),
             (b"last-move", found.last_move),
+            (b"replicas", found.replication_factor),
+            (b"settings", Map([(name.encode(), text.encode()) for name, text in sorted(settings.items())])),
         ]
     )
 

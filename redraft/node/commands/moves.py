@@ -25,14 +25,15 @@ from redraft.commands.table import command
 from redraft.error_codes import ALREADY_SPLIT, STALE_SPLIT
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT, GroupId
-from redraft.keyspace.bulk import estimated_bytes
-from redraft.keyspace.sizes import KEY_BYTES
 from redraft.keyspace.slot_counts import COUNTED_KEYS
 from redraft.levels import MOVES
+from redraft.node.commands.membership import reply_later
 from redraft.node.commands.plans import submit_plan
 from redraft.node.node import Node, SessionContext
 from redraft.node.placement.migration.manager import MigrationManager
+from redraft.node.placement.shard_survey import bytes_by_slot
 from redraft.node.sessions.incremental import Steps
+from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.node.shards.context import ShardContext
 from redraft.resp.reply import Map
 from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_of
@@ -64,25 +65,25 @@ def read_slots(word: bytes) -> SlotRanges:
 @_admin("REDRAFT MOVE", 4, summary="Migrate slots from their current owners to a shard; return the move ids")
 def move(context: SessionContext, argv: list[bytes]) -> Any:
     slots, to = read_slots(argv[2]), GroupId(parse.integer_in(argv[3], 1, (1 << 31) - 1, _BAD_ID))
-    return _propose_move(context, MoveSlots(slots, to))
+    return _propose_move(context.node, context.session, MoveSlots(slots, to))
 
 
-def _propose_move(context: SessionContext, change: MoveSlots) -> Any:
+def _propose_move(node: Node, session: Session, change: MoveSlots) -> Any:
     def is_requested(each: SlotMove) -> bool:
         return each.source == change.emptied or bool(bits_of(each.slots) & bits_of(change.slots))
 
     def numbers() -> list[int]:
-        moves = context.node.config.metadata.moves
+        moves = node.config.metadata.moves
         inbound = {number: each for number, each in moves.items() if each.to == change.to and not each.is_cancelled}
         return [number for number, each in inbound.items() if is_requested(each)]
 
-    return context.node.placement.membership.change_moves(context.session, change, numbers)
+    return node.placement.membership.commit(session, change, numbers)
 
 
 @_admin("REDRAFT CANCEL", 3, summary="Cancel a slot migration, unless it is about to complete")
 def cancel(context: SessionContext, argv: list[bytes]) -> Any:
     number = parse.integer_in(argv[2], 1, (1 << 62), _BAD_ID)
-    return context.node.placement.membership.change_moves(context.session, CancelMove(number), None)
+    return context.node.placement.membership.commit(context.session, CancelMove(number), None)
 
 
 @_admin(
@@ -159,7 +160,7 @@ def slot_keys(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def slot_bytes(context: SessionContext, argv: list[bytes]) -> Any:
     """Like SLOT-KEYS, but in bytes. Scans every key, over several ticks, because one large key can dominate a slot."""
-    return _reply_by_slot(context, argv, _count_bytes)
+    return _reply_by_slot(context, argv, bytes_by_slot)
 
 
 def _reply_by_slot(
@@ -188,18 +189,6 @@ def _count_keys(node: Node, shard_ctx: ShardContext, _: range) -> Steps:
     found = Counter[int]()
     for database in shard_ctx.shard.keyspace.databases.values():
         found.update(database.count_by_slot())
-    return found
-
-
-def _count_bytes(node: Node, shard_ctx: ShardContext, slots: range) -> Steps:
-    found = Counter[int]()
-    for database in [each for each in shard_ctx.shard.keyspace.databases.values() if each.size]:
-        for slot in [each for each in slots if node.slot_map.owners[each] == shard_ctx.shard_index]:
-            for key in database.keys_in_slot(slot):
-                if key in database:
-                    found[slot] += KEY_BYTES + len(key) + estimated_bytes(database, key)
-                yield
-            yield
     return found
 
 
@@ -249,7 +238,7 @@ def split(context: SessionContext, argv: list[bytes]) -> Any:
     def ask(change: SplitShard) -> Any:
         first = change.last_move + 1
         numbers = list(range(first, first + len(change.parts)))  # one per part, unless the split is rejected
-        return node.placement.membership.change_moves(context.session, change, lambda: numbers)
+        return node.placement.membership.commit(context.session, change, lambda: numbers)
 
     return submit_plan(context, argv, lambda: _plan_split(node.config.versions, group, requested), ask)
 
@@ -299,13 +288,27 @@ def _matching_moves(moves: Moves, group: GroupId, slots: list[int]) -> list[int]
     ]
 
 
-@_admin("REDRAFT MERGE", 4, summary="Merge the second shard's slots into the first")
+@_admin("REDRAFT MERGE", -4, summary="Merge the second shard's slots into the first; FORCE ignores automatic splits")
 def merge(context: SessionContext, argv: list[bytes]) -> Any:
-    to, emptied = (GroupId(parse.integer_in(word, 1, (1 << 31) - 1, _BAD_ID)) for word in argv[2:])
+    if [word.lower() for word in argv[4:]] not in ([], [b"force"]):
+        raise CommandError("ERR usage: REDRAFT MERGE <shard> <other> [FORCE]")
+    to, emptied = (GroupId(parse.integer_in(word, 1, (1 << 31) - 1, _BAD_ID)) for word in argv[2:4])
     if to == emptied:
         raise CommandError(f"ERR shard {to} cannot be merged into itself")
 
-    ask = partial(_propose_move, context)
+    node, session = context.node, context.session
+
+    def on_checked(option: str) -> Any:
+        if option:
+            return CommandError(f"ERR {option} would split the merged shard again; raise it or set it to 0 first")
+        session.put_back([[*argv, b"FORCE"]])
+        return NO_REPLY
+
+    def ask(change: MoveSlots) -> Any:
+        if len(argv) > 4 or not (node.settings.auto_split or node.settings.auto_spread):
+            return _propose_move(node, session, change)
+        return reply_later(context, partial(node.placement.auto_split.check_merge, to, emptied), on_checked)
+
     return submit_plan(context, argv, lambda: _plan_merge(context.node.config.metadata, to, emptied), ask)
 
 

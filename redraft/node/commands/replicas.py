@@ -49,11 +49,16 @@ _admin = partial(
 )
 
 
-@_admin("REDRAFT REPLICAS", -4, summary="Set the nodes that hold a shard's replicas")
+@_admin(
+    "REDRAFT REPLICAS",
+    -4,
+    summary="Set the nodes that hold a shard's replicas; FORCE does so even if auto-rebalance will undo it",
+)
 def replicas(context: SessionContext, argv: list[bytes]) -> Any:
-    shard, *nodes = (parse.integer_in(word, 1, (1 << 63) - 1, _BAD_ID) for word in argv[2:])
+    is_forced = argv[-1].lower() == b"force"
+    shard, *nodes = (parse.integer_in(word, 1, (1 << 63) - 1, _BAD_ID) for word in argv[2 : len(argv) - is_forced])
     return context.node.placement.membership.set_replicas(
-        context.session, GroupId(shard), tuple(sorted(map(NodeId, nodes)))
+        context.session, GroupId(shard), tuple(sorted(map(NodeId, nodes))), is_forced=is_forced
     )
 
 

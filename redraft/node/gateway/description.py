@@ -31,6 +31,7 @@ class ClusterDescription(msgspec.Struct, frozen=True, array_like=True):
     """The committed metadata log."""
     passwords: tuple[bytes, ...] | None
     """The hashes of the default user's passwords; None if it needs none."""
+    settings: dict[str, str] = {}
 
 
 def describe(node: NodeState[ShardState], nonce: bytes) -> list[bytes]:
@@ -44,6 +45,7 @@ def describe(node: NodeState[ShardState], nonce: bytes) -> list[bytes]:
         len(table.shards),
         raft.committed_after(Index(0)),
         None if default.nopass else default.passwords,
+        table.settings.values,
     )
     body = msgspec.msgpack.encode(description)
     return [body, _proof(node.cluster, nonce, body)]

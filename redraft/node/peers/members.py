@@ -94,7 +94,8 @@ class Members:
         """The group that determines node status: the default shard if all nodes hold it, else the metadata group."""
         node = self._node
         copies = node.config.metadata.copies if node.config.metadata.nodes else self.initial_replicas
-        source = node.config if copies or node.is_gateway else node.default_shard.shard
+        is_partial = copies and not node.config.metadata.has_one_common_shard()
+        source = node.config if is_partial or node.is_gateway else node.default_shard.shard
         return source.group, source.raft
 
     def is_reachable(self, node: NodeId) -> bool:

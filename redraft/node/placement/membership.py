@@ -11,16 +11,19 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NamedTuple
 
 from redraft.cluster.changes import Admit, Change, Place, RaiseLevel, Retire
 from redraft.cluster.descriptions import describe_change
+from redraft.cluster.plan import why_undone
+from redraft.cluster.slot_moves import RefusedError
 from redraft.commands.command import Reply
 from redraft.common.addresses import is_wildcard
 from redraft.error_codes import ALREADY_VOTER, CHANGE_TIMED_OUT, NO_QUORUM, NOT_A_MEMBER, SHARD_LEADERLESS
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, GroupId, NodeId, group_name
-from redraft.levels import INCARNATIONS
+from redraft.levels import CLUSTER_SETTINGS, INCARNATIONS
 from redraft.node.core import NodeCore
 from redraft.node.placement.reconciler import Reconciler
 from redraft.node.sessions.blocked import Blocked, WaitKind
@@ -91,7 +94,9 @@ class Membership:
                 return fields + [first_shards, table.copies][: 2 if table.copies else first_shards > 1]
             # The new node has no metadata yet, and must not trust an initial member restarted on an empty directory.
             known = [word for each in table.nodes for word in (each, self._members.incarnation_of(each).encode())]
-            return [*fields, first_shards, table.copies, known]
+            fields += [first_shards, table.copies, known]
+            values = [word.encode() for pair in table.settings.values.items() for word in pair]
+            return [*fields, values, table.version] if level >= CLUSTER_SETTINGS else fields
 
         return self._change(session, Admit(address, incarnation, level), lambda: True, reply, "joining")
 
@@ -122,8 +127,12 @@ class Membership:
         ]
         return ", " + SHARD_LEADERLESS.message(shards=", ".join(map(str, stuck))) if stuck else ""
 
-    def set_replicas(self, session: Session, group: GroupId, nodes: tuple[NodeId, ...]) -> Reply:
-        """Set a shard's replicas to exactly `nodes`."""
+    def set_replicas(self, session: Session, group: GroupId, nodes: tuple[NodeId, ...], *, is_forced: bool) -> Reply:
+        """Set a shard's replicas to exactly `nodes`. Raises CommandError."""
+        table, is_checked = self._node.config.metadata, self._node.settings.auto_rebalance and not is_forced
+        with suppress(RefusedError):  # the local metadata may be stale, so the metadata group decides that
+            if is_checked and (reason := why_undone(table, Place(group, nodes))):
+                raise CommandError(f"ERR auto-rebalance would undo this placement, because {reason}")
 
         def is_done() -> bool:
             record = self._node.config.metadata.shards[group]
@@ -132,8 +141,8 @@ class Membership:
         description = f"{group_name(group)} is moving to node {_listed([*nodes])}"
         return self._change(session, Place(group, nodes), is_done, lambda: OK, description)
 
-    def change_moves(self, session: Session, change: Change, reply: Callable[[], Reply] | None) -> Reply:
-        """Change the planned slot migrations, and reply once the metadata records that."""
+    def commit(self, session: Session, change: Change, reply: Callable[[], Reply] | None) -> Reply:
+        """Propose a change, and reply once the metadata records it."""
         return self._change(session, change, lambda: True, reply or (lambda: OK), describe_change(change))
 
     def catch_up(self, session: Session, reply: Callable[[], Reply]) -> Reply:

@@ -28,16 +28,17 @@ from functools import partial
 
 from msgspec import structs
 
-from redraft.cluster.changes import Announce, BootstrapCluster, Drop, Left, Place, RaiseLevel, ReplicaDeleted
+from redraft.cluster.changes import Announce, BootstrapCluster, Configure, Drop, Left, Place, RaiseLevel, ReplicaDeleted
 from redraft.cluster.descriptions import describe_change, describe_conf_change
 from redraft.cluster.placement import TransferLeadership, next_step, next_step_of_shard
 from redraft.cluster.plan import next_placement
 from redraft.cluster.records import NodeRecord, ShardRecord
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, GroupId, Index, NodeId, Term, group_name, is_gateway
-from redraft.levels import FIRST, HANDSHAKE_LEVELS, JOINT_PROMOTION, REPLICAS
+from redraft.levels import CLUSTER_SETTINGS, FIRST, HANDSHAKE_LEVELS, JOINT_PROMOTION, REPLICAS
 from redraft.node.base.round_robin import RoundRobin
 from redraft.node.core import NodeCore
+from redraft.node.placement.cluster_settings import ClusterSettings
 from redraft.node.shards.context import ShardContext
 from redraft.raft.errors import ChangeInProgressError, RaftError
 from redraft.raft.member import RaftNode
@@ -60,7 +61,8 @@ MAX_MOVED = 2
 class Reconciler:
     """Reconciles this node's Raft groups and replicas with the cluster metadata."""
 
-    def __init__(self, node: NodeCore[ShardContext]) -> None:
+    def __init__(self, node: NodeCore[ShardContext], settings: ClusterSettings) -> None:
+        self._settings = settings
         self._node = node
         self._proposals = node.network.proposals
         self._fencing = node.network.fencing
@@ -126,6 +128,7 @@ class Reconciler:
             self._announce()
             if leads:
                 self._raise_feature_level()
+                self._set_default_replicas()
         now = self._fencing.now
         if now < self._next_pass_at:
             return
@@ -136,6 +139,7 @@ class Reconciler:
         if leads:
             self._remove_departed()
             self._raise_feature_level()
+            self._set_default_replicas()
             self._auto_rebalance()
         else:
             self._silent_since_ns.clear()  # these nodes may return before this one leads again
@@ -186,8 +190,23 @@ class Reconciler:
         timeout_ns = node.settings.node_gone_after * 1_000_000_000
         if node.config.metadata.copies and node.settings.auto_rebalance:
             gone = {each for each, since_ns in self._silent_since_ns.items() if 0 < timeout_ns <= now_ns - since_ns}
-            if self._next_replica_move(gone) is not None:
+            if (move := self._next_replica_move(gone)) is not None and not self._awaits_migration(move):
                 self.rebalance_step(gone)
+
+    def _awaits_migration(self, move: Place) -> bool:
+        """Whether a move only balances the nodes, and its shard is migrating slots. It would copy keys that are about
+        to leave, and a new leader would restart the migration."""
+        table = self._node.config.metadata
+        replicas = table.shards[move.group].replicas
+        is_needed = len(replicas) != len(move.replicas) or bool(self._silent_since_ns)
+        return not is_needed and any(move.group in (each.source, each.to) for each in table.moves.values())
+
+    def _set_default_replicas(self) -> None:
+        """On the metadata leader, give a cluster with the recommended settings a number of replicas."""
+        settings, table = self._node.settings, self._node.config.metadata
+        is_due = not table.copies and table.settings.values.get("recommended") == "yes"
+        if is_due and table.level >= CLUSTER_SETTINGS and not (table.leaving() or self._proposals.pending()):
+            self._proposals.propose(Configure({}, settings.replicas, is_default=True), self._log_refusal)
 
     def _close_stale_links(self) -> None:
         """Cut the links from removed nodes, once they have had time to learn of their removal and answer their clients.
@@ -207,9 +226,10 @@ class Reconciler:
         # A standalone node without a port has no address.
         address = self._members.address(node.id)
         zone = node.settings.zone if node.config.metadata.level >= REPLICAS else ""
-        announcement = Announce(node.id, address, self._members.incarnation, node.config.supported_level, zone)
-        known = (record.address, record.incarnation, record.level, record.zone)
-        if known != (announcement.address, announcement.incarnation, announcement.level, announcement.zone):
+        own, table = self._settings.declared(), node.config.metadata
+        announcement = Announce(node.id, address, self._members.incarnation, node.config.supported_level, zone, own)
+        known = table.settings.declared.get(node.id, {}) if table.level >= CLUSTER_SETTINGS else own
+        if announcement != Announce(node.id, record.address, record.incarnation, record.level, record.zone, known):
             self._is_announcing = True
             self._proposals.propose(announcement, self._on_announced)
 

@@ -314,7 +314,7 @@ class Leadership:
 
     def _replicate_settings(self) -> None:
         """Replicate this leader's keyspace settings if they differ from the logged ones."""
-        self._replicate_databases()
+        self.replicate_databases()
         self.refresh_thresholds()
 
     def refresh_thresholds(self) -> None:
@@ -337,10 +337,10 @@ class Leadership:
     def _thresholds(self) -> list[int]:
         return [getattr(self._node.settings, name) for name in fields_at(self._node.config.metadata.level)]
 
-    def _replicate_databases(self) -> None:
+    def replicate_databases(self) -> None:
         """Replicate this leader's `databases` setting if it differs from the keyspace's."""
         node = self._node
-        if node.settings.databases != self._shard.keyspace.limit:
+        if self._shard.raft.leader is not None and node.settings.databases != self._shard.keyspace.limit:
             self._log_setting(b"DATABASES", node.settings.databases)
 
     def check_wall_clock(self) -> None:

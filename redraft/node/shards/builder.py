@@ -72,4 +72,4 @@ def _first_conf(config: MetadataGroup, group: GroupId) -> ConfState:
         return ConfState(voters=(config.raft.id,))
     first = next(table for table in config.versions if group in table.shards)
     voters = first.shards[group].replicas
-    return ConfState(voters=voters) if config.raft.id in voters or not first.copies else NON_MEMBER
+    return ConfState(voters=voters) if config.raft.id in voters or not config.metadata.copies else NON_MEMBER

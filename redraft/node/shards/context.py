@@ -143,6 +143,7 @@ class ShardContext(ShardDispatch):
         node.settings.on_change("active-expire", self.active_expiry.watch)
         node.clients.unpaused.subscribe(self.active_expiry.step)  # before a resumed client can count overdue keys
         self.shard.executor.on_slow = node.stats.recorder.on_slow
+        node.settings.on_change("databases", self.leadership.replicate_databases)
         for name in Thresholds.__struct_fields__:
             node.settings.on_change(name.replace("_", "-"), self.leadership.replicate_thresholds)
         for name in ("maxmemory", "maxmemory-policy"):

@@ -77,7 +77,10 @@ def node_report(node: Node) -> NodeReport:
     )
     zones = {member: record.zone for member, record in table.nodes.items() if record.zone}
     members, problems = member_statuses(node), [*_problems(node)]
-    return NodeReport(node.id, members, shards, table.copies, usage, process.archive_until_ms(), problems, zones)
+    return NodeReport(
+        node.id, members, shards, table.replication_factor, usage, process.archive_until_ms(), problems, zones,
+        node.settings.shared_values(),
+    )  # fmt: skip
 
 
 def visible_keys(keyspace: Keyspace) -> int:

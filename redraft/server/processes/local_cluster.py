@@ -60,6 +60,7 @@ class Child(NamedTuple):
     """The arguments of `redraft server`."""
     configuration: str
     """The configuration, passed on standard input to hide it from other local users."""
+    is_gateway: bool = False
 
 
 class LocalCluster:
@@ -281,7 +282,13 @@ class LocalCluster:
             for each in addresses:
                 while not (await self._has_newest_level(each) and await self._serves_all_slots(each)):
                     await trio.sleep(POLL_SECONDS)
-        address = self._address or addresses[0]
+        gateways = [each.address for each in self._children if each.is_gateway and each.address in addresses]
+        address = self._address or (gateways or addresses)[0]
+        if not self._address:
+            pids = [
+                f"{each.name} {self._processes[each.name].pid}" for each in self._children if self._is_running(each)
+            ]
+            self._print("", f"process ids: {', '.join(pids)}")
         host, port = split_address(address)
         tls = "--tls " if self._context else ""
         cli_options = f"{'' if host == '127.0.0.1' else f'-h {host} '}{tls}-p {port}"

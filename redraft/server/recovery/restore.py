@@ -91,7 +91,7 @@ def restore(
     identity = NodeIdentity(
         FORMAT, table.last_node + 1, secrets.token_hex(20), incarnation=new_incarnation(), recovering=True,
         shards=len(shards), replicas=table.copies, first_shards=table.first_shards or len(table.shards),
-        unfinished=True,
+        unfinished=True, settings=table.settings.recovered().values,
     )  # fmt: skip
     with ExitStack() as stack:
         directory = stack.enter_context(DataDirectory(path, identity))

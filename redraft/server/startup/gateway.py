@@ -25,7 +25,7 @@ from redraft.server.startup.join import PAUSE_SECONDS, TIMEOUT_SECONDS, is_retry
 
 log = logging.getLogger("redraft.cluster")
 
-_MEMBER_OPTIONS = (
+MEMBER_OPTIONS = (
     "node-id", "initial-cluster", "initial-shards", "bootstrap", "await-cluster", "join", "rejoin", "processes",
     "shared-port", "archive-log", "redirect", "sentinel-port",
 )  # fmt: skip
@@ -42,7 +42,7 @@ class Seed(NamedTuple):
 
 def parse_seeds(settings: Settings) -> list[str]:
     """Validate the options of a gateway and return the addresses in `gateway`. Raises UserError."""
-    for name in _MEMBER_OPTIONS:
+    for name in MEMBER_OPTIONS:
         if settings.value(BY_NAME[name]) != BY_NAME[name].default_value:
             raise UserError(f"{name} applies only to members: remove it, or remove gateway", exit_code=EXIT_USAGE)
     if settings.aclfile or any(settings.user_sources.lines.values()):

@@ -143,6 +143,7 @@ async def _try_join(settings: Settings, address: str, context: ssl.SSLContext | 
         raise HandshakeError("unexpected reply to REDRAFT JOIN")
     number, cluster_id, first_voters, addresses, *rest = reply
     save_access_state(Path(settings.dir), AccessState(inherited=inherited).encode())
+    shared, version = ([*map(bytes.decode, rest[3])], rest[4]) if len(rest) > 4 else ([], 0)
     log.info("joined the cluster as node %d", number)
     return NodeIdentity(
         FORMAT,
@@ -155,6 +156,8 @@ async def _try_join(settings: Settings, address: str, context: ssl.SSLContext | 
         replicas=rest[1] if len(rest) > 1 else 0,
         incarnations=_by_node(rest[2]) if len(rest) > 2 else {},
         inherits_password=inherited is not None,
+        settings=dict(zip(shared[::2], shared[1::2], strict=True)),
+        settings_version=version,
     )
 
 

@@ -1,0 +1,82 @@
+"""Collects the size and load of all shards from the members, and measures the slots of a local one."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from types import NoneType
+
+import msgspec
+
+from redraft.ids import SLOT_COUNT, GroupId, NodeId
+from redraft.keyspace.bulk import estimated_bytes
+from redraft.keyspace.sizes import KEY_BYTES
+from redraft.node.core import NodeCore
+from redraft.node.sessions.incremental import Steps
+from redraft.node.shards.context import ShardContext
+from redraft.node.transport.queries import QueryKind
+
+REMEASURE_FACTOR = 1.25
+"""A shard that could not be divided is measured again when its size has changed by this factor."""
+
+
+class ShardFigures(msgspec.Struct, array_like=True):
+    """What one node, or all of them, report."""
+
+    sizes: dict[GroupId, int] = {}
+    """From the leaders. A shard is missing while it has keys of another's slots."""
+    rates: dict[GroupId, float] = {}
+    """Commands per second, from all replicas."""
+    indivisible: list[GroupId] = []
+    """The shards that have most of their data in one slot."""
+
+
+FIGURES = QueryKind("shard-figures", NoneType, ShardFigures)
+
+
+class ShardSurvey:
+    """Asks and answers."""
+
+    def __init__(self, node: NodeCore[ShardContext]) -> None:
+        self._node = node
+        self.indivisible: dict[GroupId, int] = {}
+        """The size at which each such shard was measured."""
+        node.network.queries.serve(FIGURES, self._report)
+
+    def ask(self, on_done: Callable[[ShardFigures], object]) -> None:
+        """Pass the combined figures of the nodes that answer to `on_done`."""
+
+        def combine(answers: dict[NodeId, ShardFigures]) -> None:
+            total = ShardFigures()
+            for each in answers.values():
+                total.sizes |= each.sizes
+                total.rates |= {group: total.rates.get(group, 0) + rate for group, rate in each.rates.items()}
+                total.indivisible += each.indivisible
+            on_done(total)
+
+        self._node.network.queries.ask(FIGURES, None, self._node.config.metadata.nodes, combine)
+
+    def _report(self, sender: NodeId, question: None) -> ShardFigures:
+        found = ShardFigures()
+        for shard_ctx in self._node.listed_shards():
+            group, keyspace = shard_ctx.shard.group, shard_ctx.shard.keyspace
+            if rate := self._node.stats.shard_load.commands_per_second(shard_ctx):
+                found.rates[group] = rate
+            if shard_ctx.is_effective_leader() and not keyspace.hidden():
+                size = found.sizes[group] = keyspace.memory_bytes()
+                if size / REMEASURE_FACTOR < self.indivisible.get(group, 0) < size * REMEASURE_FACTOR:
+                    found.indivisible.append(group)
+        return found
+
+
+def bytes_by_slot(node: NodeCore[ShardContext], shard_ctx: ShardContext, slots: range = range(SLOT_COUNT)) -> Steps:
+    """Return a Counter of the memory usage of a shard's slots. Visits every key, since one can dominate its slot."""
+    found, keyspace = Counter[int](), shard_ctx.shard.keyspace
+    for database in [each for each in keyspace.databases.values() if each.size]:
+        for slot in [each for each in slots if node.slot_map.owners[each] == shard_ctx.shard_index]:
+            for key in database.keys_in_slot(slot):
+                if key in database:
+                    found[slot] += KEY_BYTES + len(key) + estimated_bytes(database, key)
+                yield
+            yield
+    return found

@@ -1,0 +1,138 @@
+"""A cluster that began with one shard changes its number of replicas, and spreads over its nodes."""
+
+import json
+
+import pytest
+
+from redraft.node.placement import auto_split
+from support.fleet import RAFT_TICK_MS, Fleet, say
+from support.gateways import GatewayFleet
+from support.shards import OneShardWorld, know_each_other, run_with_jobs
+
+
+@pytest.fixture(autouse=True)
+def frequent_checks(monkeypatch):
+    monkeypatch.setattr(auto_split, "CHECK_INTERVAL_TICKS", 2)
+
+
+def cluster(size, tag="", **settings):
+    fleet = Fleet(size, world=OneShardWorld, **settings)
+    if size > 1:
+        fleet.elect()
+    know_each_other(fleet)
+    assert run(fleet, "MSET " + " ".join(f"{tag}k{each} {each:0500}" for each in range(100))) == b"OK"
+    return fleet
+
+
+def run(fleet, line, node=1):
+    client = fleet[node].connect()
+    replies = say(fleet, client, line)
+    for _ in range(100):
+        if replies := replies or client.replies():
+            break
+        run_with_jobs(fleet, RAFT_TICK_MS)
+    return replies[0]
+
+
+def converge(fleet):
+    for _ in range(40):
+        table = fleet[1].node.config.metadata
+        run_with_jobs(fleet, 1500)
+        if table is fleet[1].node.config.metadata and not any(each.leaving for each in table.shards.values()):
+            return table
+    raise AssertionError("the metadata keeps changing")
+
+
+def keys_held(fleet):
+    nodes = [world.node for node, world in fleet.worlds.items() if node not in fleet.down]
+    return sorted(sum(each.shard.keyspace.statistics()["keys"] for each in node.shards) for node in nodes)
+
+
+def test_replicas_goes_down_and_up_and_every_node_keeps_serving():
+    fleet = cluster(5)
+    assert run(fleet, "CONFIG GET replicas")[1] == b"all"
+    for value, copies, tolerated, note in [
+        (3, 3, 1, "without more shards"),
+        (1, 1, 0, "no fault tolerance"),
+        ("all", 5, 2, "every node holds all data"),
+    ]:
+        assert run(fleet, f"CONFIG SET replicas {value}", 2) == b"OK"
+        converge(fleet)
+        assert keys_held(fleet) == [0] * (5 - copies) + [100] * copies
+        for node in fleet.worlds:
+            assert run(fleet, "CONFIG GET replicas", node)[1].decode() == str(value)
+            assert run(fleet, "DBSIZE", node) == 100
+            assert run(fleet, f"SET k1 {node}", node) == b"OK"
+            assert run(fleet, "EVAL return(redis.call('GET','k1')) 0", node) == b"%d" % node
+        view = json.loads(run(fleet, "REDRAFT OVERVIEW"))
+        assert (view["tolerated-failures"], view["problems"]) == (tolerated, [])
+        assert note in view["notes"][0]
+
+
+def test_lowering_replicas_drops_the_unreachable_ones():
+    fleet = cluster(5)
+    fleet.kill(2)
+    assert json.loads(run(fleet, "REDRAFT OVERVIEW"))["tolerated-failures"] == 1
+    run(fleet, "CONFIG SET replicas 3")
+    converge(fleet)
+    assert keys_held(fleet) == [0, 100, 100, 100]
+
+
+@pytest.mark.parametrize("line", ["replicas 0", "replicas 10", "replicas some", "replicas 2 timeout 5"])
+def test_a_bad_change_of_replicas_changes_nothing(line):
+    fleet = cluster(1)
+    assert "ERR CONFIG SET" in str(run(fleet, f"CONFIG SET {line}"))
+    assert (fleet[1].node.config.metadata.copies, fleet[1].settings.timeout) == (0, 0)
+
+
+def test_a_placement_that_would_be_undone_is_refused():
+    fleet = cluster(3)
+    run(fleet, "CONFIG SET replicas 1")
+    run(fleet, "REDRAFT SPLIT 1 INTO 3")
+    shards = converge(fleet).shards
+    assert "replicas is 1" in str(run(fleet, "REDRAFT REPLICAS 1 1 2 3"))
+    assert "unevenly" in str(run(fleet, f"REDRAFT REPLICAS 1 {shards[2].replicas[0]}"))
+    run(fleet, "REDRAFT CONFIGURE auto-rebalance no")
+    assert run(fleet, "REDRAFT REPLICAS 1 1 2 3", 2) == b"OK"
+    assert converge(fleet).shards[1].replicas == (1, 2, 3)
+
+
+@pytest.mark.parametrize(("size", "most_keys"), [(4, 86), (6, 57)])
+def test_data_spreads_while_clients_see_a_standalone_server(size, most_keys):
+    fleet = cluster(size, recommended="yes", auto_spread=5000, advertise_cluster="yes")
+    converge(fleet)
+    assert sum(keys_held(fleet)) == 300
+    assert max(keys_held(fleet)) <= most_keys
+    assert b"cluster_enabled:0" in run(fleet, "INFO cluster", size)
+    assert "auto-spread would split" in str(run(fleet, "REDRAFT MERGE 1 2"))
+    run(fleet, "REDRAFT CONFIGURE replicas all")
+    assert len(run(fleet, "REDRAFT MERGE 1 2")) == 1
+
+
+@pytest.mark.parametrize(("size", "tag", "limit"), [(3, "", 5000), (4, "", "1mb"), (4, "{tag}", 5000)])
+def test_a_shard_stays_whole_if_a_split_gains_nothing(size, tag, limit):
+    assert len(converge(cluster(size, tag, recommended="yes", auto_spread=limit)).shards) == 1
+
+
+@pytest.mark.parametrize(("line", "shards"), [("GET k{}", 2), ("EVAL redis.call('GET',KEYS[1]) 1 k{}", 1)])
+def test_a_saturating_shard_is_split_unless_it_runs_scripts(line, shards, monkeypatch):
+    monkeypatch.setattr(auto_split, "halves", lambda slots, weights: (slots[:8000], slots[8000:]))  # no time passes
+    fleet = cluster(3, auto_spread=45_000)
+    client = fleet[1].connect()
+    for _ in range(3 * auto_split.OVERLOADED_CHECKS):
+        say(fleet, client, *map(line.format, range(10)))
+        fleet[1].node.stats.counters.tick_us += RAFT_TICK_MS * 1000
+        fleet.pass_time(RAFT_TICK_MS)
+    assert len(converge(fleet).shards) == shards
+
+
+def test_members_and_gateways_follow_the_settings_and_differences_are_reported():
+    fleet = GatewayFleet(OneShardWorld, databases=32, redirect="moved")
+    gateway = fleet.add_gateway(once_limit=7)
+    assert (gateway.settings.databases, gateway.settings.redirect) == (32, "proxy")
+    assert run(fleet, "REDRAFT CONFIGURE once-limit 5 once-window 6 redirect proxy")[-1] == [1, 2, 3]
+    fleet.pass_time(2 * RAFT_TICK_MS)
+    assert [(each.settings.once_limit, each.settings.once_window) for each in (fleet[3], gateway)] == [(5, 6), (7, 6)]
+    run(fleet, "CONFIG SET once-window 9", 2)
+    assert "once-window differs: 6 at node 1,3, 9 at node 2" in json.loads(run(fleet, "REDRAFT OVERVIEW"))["warnings"]
+    assert "own requirepass" in str(run(fleet, "REDRAFT CONFIGURE requirepass x"))
