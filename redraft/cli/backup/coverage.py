@@ -23,6 +23,8 @@ from redraft.raft.messages import Entry
 from redraft.server.store.snapshot_files import File
 
 PARALLEL_SHARDS = 8
+PARALLEL_FILES = 4
+"""Image files that are checked at a time. Each of a bucket's takes temporary disk space."""
 
 
 @dataclass
@@ -113,7 +115,9 @@ def _cover(
     backup: Backup, head: Head | None, later: list[ShardCopy], scanner: _Scanner, is_intact: Callable[[str, File], bool]
 ) -> Coverage:
     files = {file_key(shard, file): file for shard, file in backup.all_files()}
-    damaged = [key for key, file in files.items() if not is_intact(key, file)]
+    with ThreadPoolExecutor(PARALLEL_FILES) as pool:
+        checked = zip(files, pool.map(is_intact, files, files.values()), strict=True)
+        damaged = [key for key, intact in checked if not intact]
     copies, config, problems = list(backup.shards), file_key(0, backup.config), list[str]()
     if backup.chain and head is None:
         problems.append(f"{head_key(backup.chain)} is missing or corrupt")

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import re
 import zlib
+from collections import deque
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import msgspec
 
+from redraft.cli.backup.read_ahead import ReadAhead
 from redraft.cli.backup.records import FRAME, ShardCopy, frames
 from redraft.cli.backup.segments import BrokenLogError
 from redraft.cli.backup.store import Store
@@ -49,13 +51,20 @@ def is_segment(key: str, data: bytes) -> bool:
 def read_log(store: Store, copy: ShardCopy, restarts: Iterable[int] = ()) -> Iterator[Entry]:
     """The entries after an image. `restarts` are the indexes of later images: the log ends without an error at a gap
     that one of them closes. Raises BrokenLogError, StoreError."""
+    with closing(ReadAhead(store)) as reader:
+        yield from _read_log(reader, store.objects.sizes(folder_of(copy)), copy, restarts)
+
+
+def _read_log(reader: ReadAhead, sizes: dict[str, int], copy: ShardCopy, restarts: Iterable[int]) -> Iterator[Entry]:
     index, term, problem = copy.index, copy.term, ""
-    for key in segments_after(copy, store.objects.sizes(folder_of(copy))):
+    upcoming = deque((key, sizes[key]) for key in segments_after(copy, sizes))
+    while upcoming:
+        key, _ = upcoming.popleft()
         if (first := int(key[-20:])) > index + 1:
             if first - 1 not in restarts:
                 problem = problem or f"entries {index + 1} to {first - 1} are missing"
             break
-        data, end = store.read(key), 0
+        data, end = reader.read(key, upcoming), 0
         if any(frames(data)) and not is_segment(key, data):
             raise BrokenLogError(f"{key} belongs to another log")
         for record in frames(data):

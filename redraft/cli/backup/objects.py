@@ -34,6 +34,8 @@ class Objects(Protocol):
     name: str
     is_local: bool
     """Whether `append` is available and reading is cheap."""
+    parallel_reads: int = 1
+    """How many objects one reader should fetch at a time."""
 
     def sizes(self, prefix: str = "") -> dict[str, int]:
         """List objects and their sizes. `prefix` is a key, a folder ending in `/` (listed recursively), or empty for

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 import secrets
+import threading
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
@@ -17,6 +18,8 @@ from redraft.errors import UserError
 MAX_ATTEMPTS = 6
 """Attempts per request, unless AWS_MAX_ATTEMPTS is set."""
 MAX_CONNECTIONS = 40
+MAX_DOWNLOADS = 32
+"""Objects that all readers together download at a time."""
 TIMEOUT_SECONDS = 20
 
 
@@ -24,6 +27,7 @@ class Bucket(Objects):
     """The objects below one prefix."""
 
     is_local = False
+    parallel_reads = 16
 
     def __init__(self, url: BucketUrl, scratch: Path, *, keep_downloads: bool = False) -> None:
         """Transfers pass through files in `scratch`. With `keep_downloads`, fetched files stay there and are reused.
@@ -39,6 +43,7 @@ class Bucket(Objects):
         self._bucket, self._prefix = url.bucket, f"{url.prefix}/" if url.prefix else ""
         self._scratch, self._keep_downloads = scratch, keep_downloads
         self._downloads: dict[str, Path] = {}
+        self._download_slots = threading.Semaphore(MAX_DOWNLOADS)
         self._errors = (Boto3Error, BotoCoreError, ClientError, ValueError)  # the last: a malformed AWS_ setting
         attempts = {} if "AWS_MAX_ATTEMPTS" in os.environ else {"total_max_attempts": MAX_ATTEMPTS}
         config = Config(
@@ -73,7 +78,7 @@ class Bucket(Objects):
     def _download(self, key: str) -> Path:
         path = self._scratch / secrets.token_hex()
         try:
-            with self._explained():
+            with self._download_slots, self._explained():
                 self._client.download_file(self._bucket, self._prefix + key, str(path))
         except StoreError as error:
             if key not in self.sizes(key):

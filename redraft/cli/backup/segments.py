@@ -13,12 +13,14 @@ from __future__ import annotations
 import re
 import secrets
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
+from itertools import groupby
 from typing import NamedTuple
 
 import msgspec
 
 from redraft.cli.backup.objects import MissingError, StoreError
+from redraft.cli.backup.read_ahead import ReadAhead
 from redraft.cli.backup.records import Position, frame, frames
 from redraft.cli.backup.store import LOG, Store
 from redraft.errors import CorruptDataError
@@ -76,8 +78,13 @@ def segments_in(keys: Iterable[str]) -> list[Segment]:
 
 def batches(store: Store, key: str) -> Iterator[Batch]:
     """A segment's records, up to the first invalid one. Raises StoreError."""
-    with suppress(MissingError, msgspec.MsgspecError):
-        for record in frames(store.read(key)):
+    with suppress(MissingError):
+        yield from _decode(store.read(key))
+
+
+def _decode(data: bytes) -> Iterator[Batch]:
+    with suppress(msgspec.MsgspecError):
+        for record in frames(data):
             yield msgspec.msgpack.decode(record, type=Batch)
 
 
@@ -132,6 +139,12 @@ class LogWriter:
 
 def read_log(store: Store, log: LogId, after: Position, end: Position) -> Iterator[Entry]:
     """The entries after `after`, up to and including `end`. Raises BrokenLogError, StoreError."""
+    with closing(ReadAhead(store)) as reader:
+        yield from _read_log(store, reader, log, after, end)
+
+
+def _read_log(store: Store, reader: ReadAhead, log: LogId, after: Position, end: Position) -> Iterator[Entry]:
+    sizes: dict[str, int] = {}
     tried: set[str] = set()
     ahead: list[Segment] = []
     candidates: list[Segment] = []
@@ -139,7 +152,8 @@ def read_log(store: Store, log: LogId, after: Position, end: Position) -> Iterat
         while ahead and ahead[-1].first <= after.index + 1:
             candidates.append(ahead.pop())
         if not candidates:  # list again: the archiver may have merged objects meanwhile
-            listed = segments_in(store.objects.sizes(f"{LOG}{log.shard}/").keys() - tried)
+            sizes = store.objects.sizes(f"{LOG}{log.shard}/")
+            listed = segments_in(sizes.keys() - tried)
             ahead = [each for each in reversed(listed) if each.chain == log.chain]
             if not ahead or ahead[-1].first > after.index + 1:
                 last = min(end.index, ahead[-1].first - 1) if ahead else end.index
@@ -148,12 +162,26 @@ def read_log(store: Store, log: LogId, after: Position, end: Position) -> Iterat
         segment = candidates.pop()
         tried.add(segment.key)
         if segment.last is None or segment.last > after.index:
-            for batch in batches(store, segment.key):
-                if entries := _continuation(batch, log, after, end):
-                    yield from entries
-                    after = Position.of(entries[-1])
+            upcoming = ((each.key, sizes[each.key]) for each in _successors(segment, reversed(ahead), end.index))
+            with suppress(MissingError):
+                for batch in _decode(reader.read(segment.key, upcoming)):
+                    if entries := _continuation(batch, log, after, end):
+                        yield from entries
+                        after = Position.of(entries[-1])
     if after.conflicts_with(end):
         raise BrokenLogError(f"entry {end.index} is from another history")
+
+
+def _successors(current: Segment, later: Iterable[Segment], end_index: int) -> Iterator[Segment]:
+    """The segments that will be read next if all are intact. This omits those that were merged but not deleted."""
+    reached = current.last or current.first
+    for first, same_start in groupby(later, key=lambda each: each.first):
+        if max(first, reached + 1) > end_index:
+            return
+        *_, longest = same_start
+        if (last := longest.last or first) > reached:
+            reached = last
+            yield longest
 
 
 def _continuation(batch: Batch, log: LogId, after: Position, end: Position) -> list[Entry]:
