@@ -5,25 +5,43 @@
 #     - job_name: redraft
 #       authorization: {credentials: the password}
 #       static_configs: [{targets: [node-1:8080, node-2:8080, node-3:8080]}]
+#
+# Every aggregation keeps the labels that tell clusters apart: cluster, namespace and job.
 
 groups:
   - name: redraft
     rules:
+      # The Prometheus operator names a job after the Helm release, and adds the label `container`.
       - alert: RedraftNodeDown
-        expr: up{job="redraft"} == 0
+        expr: up{job=~"redraft(-.+)?"} == 0 or up{container="redraft"} == 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is unreachable"
 
+      # A pod without an address is not a target, so it has no `up`. The next two rules cover that.
+      - alert: RedraftClusterMissing
+        expr: count by (cluster, namespace, job) (count_over_time(redraft_ready[1h])) unless on (cluster, namespace, job) up
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "job {{ $labels.job }} has no targets left"
+
+      - alert: RedraftReplicaUnreachable
+        expr: count by (cluster, namespace, job) (min by (cluster, namespace, job, shard) (redraft_shard_replicas - redraft_shard_replicas_reachable) > 0)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} of the shards of job {{ $labels.job }} cannot reach a replica"
+
       - alert: RedraftNodeStalled
-        expr: max by (node, cause) (redraft_node_stalled) == 1
+        expr: max by (cluster, namespace, job, node, cause) (redraft_node_stalled) == 1
         labels: {severity: critical}
         annotations:
           summary: "the {{ $labels.cause }} of node {{ $labels.node }} is stalled, so the node counts as failed"
 
       - alert: RedraftNodeSlow
-        expr: max by (node, cause) (redraft_node_slow) == 1
+        expr: max by (cluster, namespace, job, node, cause) (redraft_node_slow) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -37,14 +55,14 @@ groups:
           summary: "{{ $labels.instance }} is not ready; see its /readyz for the reason"
 
       - alert: RedraftNoLeader
-        expr: max by (shard) (redraft_shard_has_leader) == 0
+        expr: max by (cluster, namespace, job, shard) (redraft_shard_has_leader) == 0
         for: 15s
         labels: {severity: critical}
         annotations:
           summary: "shard {{ $labels.shard }} has no leader: its keys cannot be read or written"
 
       - alert: RedraftElections
-        expr: max by (shard) (changes(redraft_shard_term[15m])) > 3
+        expr: max by (cluster, namespace, job, shard) (changes(redraft_shard_term[15m])) > 3
         labels: {severity: warning}
         annotations:
           summary: "shard {{ $labels.shard }} has had {{ $value }} elections within 15 minutes"
@@ -84,7 +102,7 @@ groups:
           summary: "{{ $labels.instance }} cannot archive the log"
 
       - alert: RedraftMemoryNearlyFull
-        expr: sum by (instance) (redraft_shard_memory_bytes) / max by (instance) (redraft_memory_limit_bytes > 0) > 0.9
+        expr: sum by (cluster, namespace, job, instance) (redraft_shard_memory_bytes) / max by (cluster, namespace, job, instance) (redraft_memory_limit_bytes > 0) > 0.9
         for: 5m
         labels: {severity: warning}
         annotations:

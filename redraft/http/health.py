@@ -29,7 +29,10 @@ class Health:
 
     async def readyz(self, request: Request) -> Response:
         """Return 200 if the node is ready for clients, or 503 with the reason."""
-        if reason := self._node.why_not_ready():
+        shards = request.query_params.get("shards", "all")
+        if shards not in ("all", "any"):
+            raise Problem(400, "shards must be all or any")
+        if reason := self._node.why_not_ready() if shards == "all" else self._node.why_not_partly_ready():
             raise Problem(503, reason)
         return PlainTextResponse("ok\n")
 

@@ -114,7 +114,8 @@ _DELETE_KEY = _operation(
 PATHS: Json = {
     "/livez": {"get": _operation("Liveness probe", {"200": _response("The node is running.", _TEXT)})},
     "/readyz": {"get": _operation("Readiness probe", {"200": _response(
-        "The node is ready for clients.", _TEXT)})},
+        "The node is ready for clients.", _TEXT)}, [_query(
+            "shards", "any: stay ready while only some shards lack a leader.", type="string", enum=["all", "any"])])},
     "/version": {"get": _operation(
         "Get version information", {"200": _response("redraft and Python versions.", _OBJECT)})},
     "/status": {"get": _operation("Get node, member and shard status", {"200": _response(

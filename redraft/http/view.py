@@ -63,6 +63,9 @@ class NodeView(Protocol):
     def why_not_ready(self) -> str:
         """Return why the node is not ready for clients, or an empty string if it is."""
 
+    def why_not_partly_ready(self) -> str:
+        """Like `why_not_ready`, but once this has succeeded, some shards may lack a leader."""
+
     async def cluster_state(self) -> ClusterState:
         """Query all nodes. This needs no leader, and leaves out the nodes that do not answer within a second."""
 

@@ -26,7 +26,32 @@ _INSTALLING = ("is installing a snapshot", "are installing snapshots")
 _LAGGING = ("is behind by {lag} entries", "are behind by up to {lag} entries")
 
 
-def why_not_ready(node: Node) -> str:
+class PartialReadiness:
+    """The probe `/readyz?shards=any`, which keeps a node in a load balancer while only some shards are lost.
+
+    Kubernetes uses one probe both to route clients and to decide when to restart the next pod. So after a restart, the
+    first success needs all shards: an update then waits for this node's replicas, and halts while a shard is lost.
+    """
+
+    def __init__(self, node: Node) -> None:
+        """Call this when the node starts."""
+        self._node = node
+        self._needs_all_shards = not node.network.bootstrap.in_progress
+
+    def probe(self) -> str:
+        """Return the reason why the node should get no clients, or an empty string."""
+        reason = why_not_ready(self._node, ignore_leaderless=not self._needs_all_shards and self._serves_some())
+        self._needs_all_shards &= bool(reason)
+        return reason
+
+    def _serves_some(self) -> bool:
+        # The smaller side of a partition must count as unavailable, or a disruption budget would allow an eviction.
+        node, members = self._node, self._node.config.metadata.nodes
+        reached = sum(map(node.network.members.is_reachable, members))
+        return 2 * reached >= len(members) and any(reaches_leader(node, each) for each in node.listed_shards())
+
+
+def why_not_ready(node: Node, *, ignore_leaderless: bool = False) -> str:
     """Return the reason why the node is not ready, or an empty string if it is."""
     if node.shutdown_requested is not None:
         return "the node is shutting down"
@@ -42,6 +67,8 @@ def why_not_ready(node: Node) -> str:
     for shard_ctx in node.listed_shards():
         if problem := _shard_problem(node, shard_ctx):
             affected.setdefault(problem, []).append(shard_ctx.shard.group)
+    if ignore_leaderless:
+        affected.pop(_LEADERLESS, None)
     lag = max(map(local_lag, node.listed_shards())) if _LAGGING in affected else 0
     return "; ".join(
         f"{name_shards(groups)} {(plural if len(groups) > 1 else singular).format(lag=lag)}"

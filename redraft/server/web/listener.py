@@ -39,6 +39,7 @@ from redraft.http.application import new_application
 from redraft.http.problems import Problem
 from redraft.node.node import Node
 from redraft.node.status.cluster_activity import ClusterActivity
+from redraft.node.status.readiness import PartialReadiness
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.connection import Listener
@@ -83,6 +84,7 @@ class HttpPort:
 
     async def run(self, node: Node, reactor: Reactor, activity: ClusterActivity) -> None:
         """Serve until cancelled. Errors here never stop the node."""
+        readiness = PartialReadiness(node)
         kind = "HTTPS" if self._listeners[0].tls else "HTTP"
         self._stop_fallback()
         node.scripting.busy.poll_sockets = partial(self._while_busy, node.scripting.busy.poll_sockets)
@@ -92,7 +94,7 @@ class HttpPort:
         while True:
             try:
                 with closing(ConnectionPool(node, reactor.acceptor)) as pool:
-                    await self._run(reactor, NodeView(node, reactor, pool, activity))
+                    await self._run(reactor, NodeView(node, reactor, pool, activity, readiness))
             except* Exception:  # noqa: BLE001 - no fault here may end the node
                 _log_exception("the HTTP server failed and is restarting")
             await trio.sleep(RETRY_SECONDS)

@@ -23,7 +23,7 @@ from redraft.node.node import Node
 from redraft.node.status.cluster_activity import ClusterActivity
 from redraft.node.status.cluster_view import gather_view
 from redraft.node.status.metrics import scrape
-from redraft.node.status.readiness import why_not_ready
+from redraft.node.status.readiness import PartialReadiness, why_not_ready
 from redraft.node.transport.handshake import HandshakeError
 from redraft.node.users.startup_gate import HOLD_NS, POLL_NS
 from redraft.server.loop.node_login import log_in
@@ -61,12 +61,14 @@ class NodeView:
         reactor: Reactor,
         pool: ConnectionPool,
         activity: ClusterActivity,
+        readiness: PartialReadiness,
         caller: Caller | None = None,
     ) -> None:
         self._node = node
         self._reactor = reactor
         self._pool = pool
         self._activity = activity
+        self._readiness = readiness
         self._caller = caller
 
     @property
@@ -92,7 +94,7 @@ class NodeView:
         node, caller = self._node, Caller(user, password, f"addr={client} laddr=http")
         await self._wait_for_users()
         if node.users.authenticate(user, password) is not None:
-            return NodeView(node, self._reactor, self._pool, self._activity, caller)
+            return NodeView(node, self._reactor, self._pool, self._activity, self._readiness, caller)
         if password:
             node.policy.access.denials.record_login(user, caller.client, b"http")
         return None
@@ -145,6 +147,10 @@ class NodeView:
     def why_not_ready(self) -> str:
         """Return the reason why the node is not ready, or an empty string if it is."""
         return why_not_ready(self._node)
+
+    def why_not_partly_ready(self) -> str:
+        """Like `why_not_ready`, but once this has succeeded, some shards may lack a leader."""
+        return self._readiness.probe()
 
     async def cluster_state(self) -> ClusterState:
         """Query all nodes for the overview. Raises UnavailableError."""

@@ -8,7 +8,7 @@ import pytest
 
 from redraft.cluster.view import ReplicaState, decode_view
 from redraft.node.status.metrics import scrape
-from redraft.node.status.readiness import why_not_ready
+from redraft.node.status.readiness import PartialReadiness, why_not_ready
 from support.fleet import Fleet
 from support.overview import KEYS, PLACEMENT, ask, spread_fleet, view_at
 from support.shards import FourShardWorld
@@ -124,3 +124,23 @@ def test_readiness_names_every_affected_shard(fleet: Fleet) -> None:
         shard_ctx.prepared_snapshot = shard_ctx.shard.applied.index
     fleet.kill(4)
     assert why_not_ready(node) == "shards 1-2 are installing snapshots; shard 4 has no leader that this node can reach"
+
+
+def test_lost_shards_leave_a_running_node_partly_ready_but_not_a_restarted_one(fleet: Fleet) -> None:
+    running = PartialReadiness(fleet[1].node)
+    assert running.probe() == ""
+    fleet.kill(3)
+    fleet.kill(4)
+    fleet.pass_time(3000)
+    lost = "shards 3-4 have no leader that this node can reach"
+    assert (running.probe(), why_not_ready(fleet[1].node)) == ("", lost)
+    fleet.kill(2)
+    fleet.pass_time(3000)
+    assert running.probe() == "shards 1-4 have no leader that this node can reach"
+    fleet.start(2)
+    restarted = PartialReadiness(fleet[2].node)
+    fleet.pass_time(5000)
+    assert (running.probe(), restarted.probe()) == ("", lost)
+    fleet.start(3)
+    fleet.pass_time(5000)
+    assert restarted.probe() == ""

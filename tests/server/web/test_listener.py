@@ -41,7 +41,10 @@ async def house(nursery: trio.Nursery) -> HttpHarness:
 async def test_a_node_reports_its_readiness(house: HttpHarness) -> None:
     assert (await house.ask("GET", "/livez")).body == b"ok\n"
     assert (await house.ask("GET", "/readyz")).body == b"ok\n"
+    assert (await house.ask("GET", "/readyz?shards=any")).body == b"ok\n"
+    assert (await house.ask("GET", "/readyz?shards=few")).status == 400
     house.world.node.loading = True
+    assert (await house.ask("GET", "/readyz?shards=any")).status == 503
     answer = await house.ask("GET", "/readyz")
     assert (answer.status, answer.headers["content-type"]) == (503, "application/problem+json")
     assert answer.json["detail"] == "the node is loading its data"
