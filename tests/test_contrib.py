@@ -58,3 +58,40 @@ def test_the_zone_label_is_used_for_spreading_and_for_the_lookup() -> None:
 @pytest.mark.parametrize("options", [(), ("--set", "zones=null")])
 def test_by_default_the_chart_needs_no_cluster_wide_rights(options: tuple[str, ...]) -> None:
     assert [each for each in render(*options) if each["kind"].startswith("Cluster")] == []
+
+
+def container(*options: str) -> Any:
+    (stateful_set,) = (each for each in render(*options) if each["kind"] == "StatefulSet")
+    return stateful_set["spec"]["template"]["spec"]["containers"][0]
+
+
+@needs_helm
+def test_options_and_variables_of_any_type_become_strings(tmp_path: Path) -> None:
+    (values := tmp_path / "values.yaml").write_text(
+        "options: [--maxmemory, 10737418240, --advertise-cluster, no, --max-clock-drift, 0.5, --zone, '']\n"
+        "env: [{name: AWS_MAX_ATTEMPTS, value: 3}]\n"
+        "envFrom: [{secretRef: {name: aws}}]\n"
+    )
+    found = container("--values", str(values))
+    assert found["args"][5::2] == ["10737418240", "no", "0.5", ""]
+    assert found["env"][-1] == {"name": "AWS_MAX_ATTEMPTS", "value": "3"}
+    assert found["envFrom"] == [{"secretRef": {"name": "aws"}}]
+
+
+@needs_helm
+def test_the_recommended_settings_apply_only_on_request() -> None:
+    assert "--recommended" not in container()["args"]
+    assert container("--set", "recommended=true,options=null")["args"][-2:] == ["--recommended", "yes"]
+
+
+def test_the_image_has_s3_and_listens_on_both_ip_versions() -> None:
+    text = (CONTRIB / "Containerfile").read_text()
+    assert "/source[s3]" in text
+    assert '"--bind", "*", "-::*"' in text
+    assert "--bind ${BIND:-* -::*}" in (CONTRIB / "kubernetes/redraft.yaml").read_text()
+
+
+@pytest.mark.parametrize("name", ["redraft", "redraft-backup"])
+def test_units_have_a_static_user_so_that_their_directory_may_be_a_mount_point(name: str) -> None:
+    lines = (CONTRIB / f"systemd/{name}.service").read_text().splitlines()
+    assert [each for each in lines if each.startswith(("User=", "DynamicUser="))] == [f"User={name}"]

@@ -76,6 +76,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: redraft
+  annotations: {redraft/nodes: "3"}
 spec:
   serviceName: redraft-nodes
   replicas: 3
@@ -87,11 +88,12 @@ spec:
       labels: {app.kubernetes.io/name: redraft, app.kubernetes.io/instance: redraft}
     spec:
       serviceAccountName: redraft
-      terminationGracePeriodSeconds: 300  # time to transfer leadership and flush
+      terminationGracePeriodSeconds: 300
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch  # otherwise each start changes every file
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
         - maxSkew: 1
@@ -112,7 +114,7 @@ spec:
           image: redraft:0.4.0
           command:
             - /bin/sh
-            - -ec
+            - -efc
             - |
               number=${HOSTNAME##*-}
               if [ "$number" -lt "$FOUNDERS" ]; then
@@ -123,7 +125,7 @@ spec:
               if [ -z "$ZONE" ] && [ -n "$MACHINE" ]; then
                 ZONE=$(redraft zone "$MACHINE" --label "topology.kubernetes.io/zone") || echo "starting without a zone" >&2
               fi
-              exec redraft server --dir /data --bind "${BIND:-*}" --http-port 8080 --rejoin "$CLUSTER:6379" \
+              exec redraft server --dir /data --bind ${BIND:-* -::*} --http-port 8080 --rejoin "$CLUSTER:6379" \
                 --announce-address "$HOSTNAME.$CLUSTER-nodes:6379" --require-bootstrap yes --enable-debug-command no \
                 --requirepass "$PASSWORD" --cluster-secret "$CLUSTER_SECRET" --zone "$ZONE" "$@"
             - redraft
@@ -135,9 +137,9 @@ spec:
             - name: ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             - name: PASSWORD
-              valueFrom: {secretKeyRef: {name: redraft, key: password}}
+              valueFrom: {secretKeyRef: {name: "redraft", key: password}}
             - name: CLUSTER_SECRET
-              valueFrom: {secretKeyRef: {name: redraft, key: cluster-secret}}
+              valueFrom: {secretKeyRef: {name: "redraft", key: cluster-secret}}
           ports:
             - {name: redis, containerPort: 6379}
             - {name: http, containerPort: 8080}
@@ -154,9 +156,12 @@ spec:
             periodSeconds: 20
             timeoutSeconds: 10
             failureThreshold: 6
-          readinessProbe:
-            httpGet: {path: /readyz, port: http}
+          readinessProbe:  # one lost shard must not empty the client service
+            httpGet:
+              path: /readyz?shards=any
+              port: http
             periodSeconds: 5
+            timeoutSeconds: 4
           resources: {"limits":{"memory":"2Gi"},"requests":{"cpu":"1","memory":"1Gi"}}
           securityContext:
             allowPrivilegeEscalation: false

@@ -1,10 +1,14 @@
 image: redraft:0.4.0
 
-# Number of initial members. Do not change it after installation; raise `nodes` to scale out.
+# Start the nodes with --recommended, as a new cluster should. The cluster remembers it, so false does not undo it.
+recommended: false
+
+# Number of initial members. Do not change it after installation.
 founders: 3
+# Number of pods. An upgrade that does not change this value keeps the result of `kubectl scale`.
 nodes: 3
 
-# Number of shards and, if there are several, replicas per shard.
+# A new cluster's shards and, with several or with `recommended`, its replicas per shard.
 shards: 1
 replicas: 3
 
@@ -29,8 +33,16 @@ resources:
   limits: {memory: 2Gi}
 
 # Extra arguments for `redraft server`, for example [--maxmemory, 1gb].
-# A new cluster without Redis Cluster clients should have [--advertise-cluster, "no"].
 options: []
+
+# Extra variables, in the syntax of a container. For a bucket's credentials: envFrom: [{secretRef: {name: aws}}]
+env: []
+envFrom: []
+# For a cloud role instead of keys; for example {eks.amazonaws.com/role-arn: ARN}.
+serviceAccountAnnotations: {}
+
+# Time for a stopping pod to transfer leadership and flush, and in a scale-down to move its data.
+terminationGracePeriodSeconds: 300
 
 # Create a ServiceMonitor for the Prometheus operator. It authenticates with the Secret's `password`.
 serviceMonitor: false

@@ -6,6 +6,30 @@
 {{- range until (int .Values.founders) }}
 {{- $members = append $members (printf "%d=%s-%d.%s-nodes:6379" (add1 .) $name . $name) }}
 {{- end }}
+{{- $options := list "--initial-shards" .Values.shards "--replicas" .Values.replicas }}
+{{- if .Values.recommended }}
+{{- $options = concat $options (list "--recommended" "yes") }}
+{{- end }}
+{{- /* Arguments must be strings. YAML reads yes and no as booleans, and toString gives a large number an exponent. */}}
+{{- $args := list }}
+{{- range concat $options (.Values.options | default list) }}
+{{- if kindIs "bool" . }}
+{{- $args = append $args (ternary "yes" "no" .) }}
+{{- else }}
+{{- $args = append $args (ternary . (toJson .) (kindIs "string" .)) }}
+{{- end }}
+{{- end }}
+{{- /* Keep the current size unless `nodes` has changed. Older charts did not record it, so ask who set the size. */}}
+{{- $nodes := int .Values.nodes }}
+{{- $size := $nodes }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $recorded := dig "annotations" "redraft/nodes" "" .metadata }}
+{{- $keep := eq $recorded (toString $nodes) }}
+{{- range .metadata.managedFields }}
+{{- $keep = or $keep (and (not $recorded) (eq (get . "subresource") "scale")) }}
+{{- end }}
+{{- $size = ternary (int .spec.replicas) $nodes $keep }}
+{{- end }}
 # Headless service: a stable DNS name for each node.
 apiVersion: v1
 kind: Service
@@ -66,6 +90,9 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ $name }}
+  {{- with .Values.serviceAccountAnnotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -105,9 +132,10 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
+  annotations: {redraft/nodes: "{{ $nodes }}"}
 spec:
   serviceName: {{ $name }}-nodes
-  replicas: {{ .Values.nodes }}
+  replicas: {{ $size }}
   podManagementPolicy: Parallel  # the initial members must start together
   selector:
     matchLabels: {app.kubernetes.io/name: redraft, app.kubernetes.io/instance: {{ $name }}}
@@ -116,11 +144,12 @@ spec:
       labels: {app.kubernetes.io/name: redraft, app.kubernetes.io/instance: {{ $name }}}
     spec:
       serviceAccountName: {{ $name }}
-      terminationGracePeriodSeconds: 300  # time to transfer leadership and flush
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 300 | int }}
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch  # otherwise each start changes every file
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
         - maxSkew: 1
@@ -141,7 +170,7 @@ spec:
           image: {{ .Values.image }}
           command:
             - /bin/sh
-            - -ec
+            - -efc
             - |
               number=${HOSTNAME##*-}
               if [ "$number" -lt "$FOUNDERS" ]; then
@@ -152,11 +181,14 @@ spec:
               if [ -z "$ZONE" ] && [ -n "$MACHINE" ]; then
                 ZONE=$(redraft zone "$MACHINE" --label {{ quote $zoneLabel }}) || echo "starting without a zone" >&2
               fi
-              exec redraft server --dir /data --bind "${BIND:-*}" --http-port 8080 --rejoin "$CLUSTER:6379" \
+              exec redraft server --dir /data --bind ${BIND:-* -::*} --http-port 8080 --rejoin "$CLUSTER:6379" \
                 --announce-address "$HOSTNAME.$CLUSTER-nodes:6379" --require-bootstrap yes --enable-debug-command no \
                 --requirepass "$PASSWORD" --cluster-secret "$CLUSTER_SECRET" --zone "$ZONE" "$@"
             - redraft
-          args: {{ toJson (concat (list "--initial-shards" (toString .Values.shards) "--replicas" (toString .Values.replicas)) .Values.options) }}
+          args: {{ toJson $args }}
+          {{- with .Values.envFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
           env:
             - {name: CLUSTER, value: {{ $name }}}
             - {name: FOUNDERS, value: "{{ .Values.founders }}"}
@@ -168,9 +200,16 @@ spec:
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             {{- end }}
             - name: PASSWORD
-              valueFrom: {secretKeyRef: {name: {{ .Values.secret }}, key: password}}
+              valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: password}}
             - name: CLUSTER_SECRET
-              valueFrom: {secretKeyRef: {name: {{ .Values.secret }}, key: cluster-secret}}
+              valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: cluster-secret}}
+            {{- range .Values.env }}
+            {{- if and (hasKey . "value") (not (kindIs "string" .value)) }}
+            - {{ toJson (dict "name" .name "value" (ternary "" (toJson .value) (kindIs "invalid" .value))) }}
+            {{- else }}
+            - {{ toJson . }}
+            {{- end }}
+            {{- end }}
           ports:
             - {name: redis, containerPort: 6379}
             - {name: http, containerPort: 8080}
@@ -187,9 +226,12 @@ spec:
             periodSeconds: 20
             timeoutSeconds: 10
             failureThreshold: 6
-          readinessProbe:
-            httpGet: {path: /readyz, port: http}
+          readinessProbe:  # one lost shard must not empty the client service
+            httpGet:
+              path: /readyz?shards=any
+              port: http
             periodSeconds: 5
+            timeoutSeconds: 4
           resources: {{ toJson .Values.resources }}
           securityContext:
             allowPrivilegeEscalation: false
@@ -226,5 +268,5 @@ spec:
     - port: http
       authorization:
         type: Bearer
-        credentials: {name: {{ .Values.secret }}, key: password}
+        credentials: {name: {{ quote .Values.secret }}, key: password}
 {{- end }}
