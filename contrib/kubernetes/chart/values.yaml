@@ -43,6 +43,8 @@ serviceAccountAnnotations: {}
 
 # Time for a stopping pod to transfer leadership and flush, and in a scale-down to move its data.
 terminationGracePeriodSeconds: 300
+# The one Helm revision that may restart a ready pod while another is not ready.
+forceRevision: 0
 
 # Create a ServiceMonitor for the Prometheus operator. It authenticates with the Secret's `password`.
 serviceMonitor: false

@@ -19,6 +19,7 @@
 {{- $args = append $args (ternary . (toJson .) (kindIs "string" .)) }}
 {{- end }}
 {{- end }}
+{{- $checksum := list .Chart.Version (omit .Values "nodes" "forceRevision") | toJson | sha256sum | trunc 16 }}
 {{- /* Keep the current size unless `nodes` has changed. Older charts did not record it, so ask who set the size. */}}
 {{- $nodes := int .Values.nodes }}
 {{- $size := $nodes }}
@@ -29,6 +30,17 @@
 {{- $keep = or $keep (and (not $recorded) (eq (get . "subresource") "scale")) }}
 {{- end }}
 {{- $size = ternary (int .spec.replicas) $nodes $keep }}
+{{- /* An update stops the last pod even while an earlier one is down, which can cost a shard its majority. */}}
+{{- $unready := sub .spec.replicas (dig "status" "readyReplicas" 0 .) }}
+{{- $changes := ne $checksum (dig "annotations" "redraft/values" "" .metadata) }}
+{{- if and $changes (gt $unready 0) (ne (int $.Values.forceRevision) $.Release.Revision) }}
+{{- $last := printf "%s-%d" $name (sub .spec.replicas 1) }}
+{{- range lookup "v1" "Pod" $.Release.Namespace $last | dig "status" "conditions" list }}
+{{- if and (eq .type "Ready") (eq .status "True") }}
+{{- fail (printf "not all pods are ready, so restarting %s could cost a shard its majority; wait, or add --set forceRevision=%d" $last $.Release.Revision) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- end }}
 # Headless service: a stable DNS name for each node.
 apiVersion: v1
@@ -132,7 +144,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
-  annotations: {redraft/nodes: "{{ $nodes }}"}
+  annotations: {redraft/nodes: "{{ $nodes }}", redraft/values: "{{ $checksum }}"}
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ $size }}
