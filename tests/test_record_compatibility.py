@@ -9,6 +9,7 @@ from redraft.cluster import changes, metadata_group, records, table
 from redraft.cluster.changes import (
     Admit,
     Announce,
+    Configure,
     BootstrapCluster,
     ConfirmEviction,
     ConfirmMinReplicas,
@@ -102,7 +103,7 @@ RECORDS: list[msgspec.Struct] = [
     ReadIndex(1, AT), ClockReport(1, 2), ShardClockReport(FIRST_SHARD_GROUP, 1, 2), KeyUses(0, [b"key"], [1]),
     Published(False, b"x", b"y"), SlowThreshold(1), SlowCommand(1, [b"GET", b"k"], 2, 3), SlowClient(1, b"a:1", b"me"),
     Proposal(ONE, 1, Drop(ONE)), outbox.CoalescedHeartbeat(1, {FIRST_SHARD_GROUP: TERM}),
-    BootstrapCluster({ONE: NODE}), Announce(ONE, "a:1", "i"), Admit("a:1", "i"), Retire(ONE),
+    BootstrapCluster({ONE: NODE}), Announce(ONE, "a:1", "i"), Admit("a:1", "i"), Retire(ONE), Configure({}),
     Left(FIRST_SHARD_GROUP, ONE),
     Place(FIRST_SHARD_GROUP, (ONE,)), ReplicaDeleted(FIRST_SHARD_GROUP, ONE), ConfirmEviction(), ConfirmMinReplicas(),
     ConfirmSizes(),

@@ -14,9 +14,9 @@ from redraft.node.peers.peer_watermarks import all_groups
 from redraft.node.shards.ready_loop import Persist
 from redraft.node.status.cluster_view import serve_reports
 
-BOOTSTRAP_STEPS = 4
-"""Metadata changes that a single node makes before it serves: create the metadata, announce its feature level,
-raise the cluster to that level, and set `replicas`. Otherwise its first clients could not use newer commands."""
+BOOTSTRAP_STEPS = 3
+"""Metadata changes that a single node makes before it serves: create the metadata, announce its feature level, and
+raise the cluster to that level. Otherwise its first clients could not use newer commands."""
 
 
 def begin_to_serve(node: Node, persist: Callable[[list[Persist]], None]) -> None:

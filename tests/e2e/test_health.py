@@ -48,7 +48,9 @@ def wait_health(where: str, status: int, *words: str) -> str:
 
 def test_health_reports_each_successive_node_failure(servers: list[Server]) -> None:
     first, _, third = (f"127.0.0.1:{server.port}" for server in servers)
-    assert re.fullmatch(r"well: node \d leads, all 3 nodes answer\n", wait_health(first, 0))
+    assert re.fullmatch(
+        r"well: node \d leads, all 3 nodes answer; survives .*; every node holds all data.*\n", wait_health(first, 0)
+    )
 
     status, text = redraft("top", "-a", first)
     assert (status, "well: " in text, len(text.splitlines())) == (0, True, 6)

@@ -333,7 +333,7 @@ def test_every_metadata_version_can_be_shown(watched: list[Server]) -> None:
     assert lines[1].split() == ["id", "address", "incarnation", "leaving", "successor", "level"]
     ports = [server.port for server in watched]
     assert [line.split()[:2] for line in lines[2:5]] == [[str(n + 1), f"127.0.0.1:{ports[n]}"] for n in range(3)]
-    assert lines[5:] == ["shard 1: slots 0-16383 on nodes 1 2 3"]
+    assert lines[5:7] == ["shard 1: slots 0-16383 on nodes 1 2 3", "setting replicas: all"]
 
 
 def test_invalid_requests_are_rejected(alone: Server, tmp_path: Path) -> None:

@@ -52,7 +52,11 @@ def test_status_commands_describe_all_shards_at_a_node_without_the_first(start: 
     raft = second.info("raft")
     assert (raft["raft_role"], raft["raft_leader_id"], raft["raft_shards_held"]) == ("leader", 2, 1)
     assert raft["raft_applied_index"] >= shards[1]["applied-index"] > 0
-    eventually(lambda: redraft("health", *where) == (0, "well: all 2 shards have a leader, all 2 nodes answer\n"))
+    eventually(
+        lambda: redraft("health", *where)[1].startswith(
+            "well: all 2 shards have a leader, all 2 nodes answer; survives no"
+        )
+    )
     nodes = redraft_json("status", *where)["nodes"]
     assert [(row["shards-held"], row["shards-led"], row["applied-index"] > 0) for row in nodes] == [(1, 1, True)] * 2
 

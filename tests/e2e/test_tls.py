@@ -99,7 +99,10 @@ def test_the_documented_certificates_work_with_the_cli(tmp_path: Path) -> None:
     server = Server(tmp_path / "node", "--tls-port", str(port := free_port()), *files).wait_ready()
     try:
         shown = "--tls", "--cacert", ca, "--cert", certificate, "--key", key
-        assert redraft("health", "-a", f"127.0.0.1:{port}", *shown) == (0, "well: node 1 leads, single-node cluster\n")
+        assert redraft("health", "-a", f"127.0.0.1:{port}", *shown) == (
+            0,
+            "well: node 1 leads, single-node cluster; survives no node failure\n",
+        )
     finally:
         server.kill()
 

@@ -169,7 +169,7 @@ TRANSACTION_MUTATIONS = (
          aim="tagged"),
     # Blocking commands.
     directed("wake-up-ignored", "a blocked command is not tried again when its key gets an element", "waiter-order",
-             (WAITS, "self._try(group, is_urgent=group.call.consumes)  #", "pass  #")),
+             (WAITS, "self._try(group, is_urgent=group.call.consumes and not message.is_removed)", "pass")),
     directed("timeout-drops-element", "a blocking command times out while its pop is being committed", "late-timeout",
              (WAITS, " and not wait.may_have_popped:", ":")),
 )  # fmt: skip

@@ -37,7 +37,7 @@ def make_compacted_node(path: Path, *, unfinished: bool = False) -> None:
         ("top --every 0", "not a positive number"),
         ("top --tls --key client.key", "--key needs --cert"),
         ("changes --from -1", "non-negative"),
-        ("cluster create 127.0.0.1:1 127.0.0.1:2 --replicas 1", "a single shard is on every node"),
+        ("cluster create 127.0.0.1:1 127.0.0.1:2 --replicas 1", "needs --shards 2 or more"),
         ("local --dir ''", "name is empty"),
         ("local --dir s3://bucket", "is a URL"),
         ("local --dir new -- redraft.conf", "not a config file"),

@@ -126,7 +126,7 @@ def test_the_password_comes_from_the_environment_or_a_prompt(
     done = redraft(*where)
     assert done.status == 4
     assert f"NOAUTH Authentication required. Set {PASSWORD_VARIABLE}, or use --password" in done.err
-    well = (0, "well: node 1 leads, single-node cluster\n", "")
+    well = (0, "well: node 1 leads, single-node cluster; survives no node failure\n", "")
     assert redraft(*where, "--password", "s3cret") == well
     monkeypatch.setenv(PASSWORD_VARIABLE, "s3cret")
     assert redraft(*where) == well

@@ -258,7 +258,7 @@ def test_nodes_of_the_first_release_count_like_any_other(older: set[int], asked:
     cluster.first_release = older
     by_address = {address: node for node, address in ADDRESSES.items()}
     found = check_cluster(cluster.node(asked), lambda address: cluster.node(by_address[address]))
-    assert found.status_line() == "well: node 1 leads, all 3 nodes answer"
+    assert found.status_line() == "well: node 1 leads, all 3 nodes answer; survives 1 node failure"
     assert check_node(cluster.node(asked)).state == "well"
     cluster.leads = False
     cluster.silent = dict.fromkeys((2, 3), UserError("timed out", EXIT_UNREACHABLE))

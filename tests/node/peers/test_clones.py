@@ -215,7 +215,7 @@ def test_a_node_rolled_back_as_the_sole_replica_can_gain_replicas_later(is_cut: 
     fleet = few()
     key = key_of_shard_2(fleet)
     client = fleet[3].connect()
-    client.ask("REDRAFT REPLICAS 2 3")
+    client.ask("REDRAFT REPLICAS 2 3 FORCE")
     run(fleet, 2000)
     put_back = fleet[3].copy()
     fleet.kill(3)
@@ -232,7 +232,7 @@ def test_a_node_rolled_back_as_the_sole_replica_can_gain_replicas_later(is_cut: 
     assert not raft.amnesiac
     client = fleet[3].connect()
     assert say(fleet, client, f"SET {key} 1") == [b"OK"]
-    fleet[3].connect().ask("REDRAFT REPLICAS 2 3 4")
+    fleet[3].connect().ask("REDRAFT REPLICAS 2 3 4 FORCE")
     if is_cut:
         change_members = raft.change_members
 

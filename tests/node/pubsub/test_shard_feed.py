@@ -60,7 +60,7 @@ def record_keys(fleet, node):
     ("layout", "commands"),
     [
         ("remote", ["REDRAFT SPLIT 2", "REDRAFT MERGE 3 4"]),
-        ("remote", ["REDRAFT REPLICAS 2 3", "REDRAFT REPLICAS 1 2"]),
+        ("remote", ["REDRAFT REPLICAS 2 3 FORCE", "REDRAFT REPLICAS 1 2 FORCE"]),
         ("replicated", ["REDRAFT SPLIT 2", "REDRAFT MERGE 3 4"]),
     ],
 )
@@ -85,7 +85,7 @@ def test_a_replica_that_arrives_as_a_snapshot_causes_no_gap(caplog):
     source = fleet[2].node.shards[1]
     source.flusher.run_to_end()
     fleet[2].storages[source.shard.group].compact_log(source.shard.flushed)
-    keys = write_during(fleet, "REDRAFT REPLICAS 2 3", rounds=50)
+    keys = write_during(fleet, "REDRAFT REPLICAS 2 3 FORCE", rounds=50)
     assert "installing the snapshot" in caplog.text
     assert fleet[3].node.feeds.events.is_local(1)
     assert keys_of(listener) == sorted([B, *keys])

@@ -173,7 +173,7 @@ def test_a_prepared_transaction_reaches_a_new_replica_in_its_snapshot():
     fleet = sharded_fleet("remote", auto_rebalance=False)
     with undecided(2):
         say(fleet, fleet[1].connect(), f"MSET {A} 1 {B} 1")
-        say(fleet, fleet[1].connect(), "REDRAFT REPLICAS 2 3")
+        say(fleet, fleet[1].connect(), "REDRAFT REPLICAS 2 3 FORCE")
         run_with_jobs(fleet, 80 * RAFT_TICK_MS)
         moved = shard(fleet, 3, 2)
         assert (moved.raft.leader_id, moved.flushed > 0) == (3, True)
