@@ -1,4 +1,4 @@
-"""Moves replicas between nodes and kills nodes during the moves."""
+"""Moves replicas between nodes, changes their number, and kills nodes during the moves."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Callable
 from chaos.nodes import Nodes
 from chaos.shards import COPIES
 
-ROUNDS = 3
+ROUNDS, RESTORE_ATTEMPTS = 3, 30
 SHARDS = 4
 """Shards reassigned per round."""
 ASKING_SECONDS = 0.05
@@ -22,6 +22,7 @@ def shuffle(nodes: Nodes, random_: random.Random, wait: Callable[[float], None])
     killed = []
     for _ in range(ROUNDS):
         there = nodes.shards.there()
+        nodes.ask(random_.choice(nodes.ids), "CONFIG", "SET", "replicas", random_.choice(("2", str(COPIES), "all")))
         for shard in random_.sample(range(1, there + 1), min(there, SHARDS)):
             chosen = [str(nodes.id_of(node)) for node in random_.sample(nodes.ids, min(COPIES, len(nodes.ids)))]
             nodes.ask(
@@ -33,4 +34,8 @@ def shuffle(nodes: Nodes, random_: random.Random, wait: Callable[[float], None])
         killed.append(node)
         wait(random_.choice(PAUSES_SECONDS))
         nodes.start_all()
+    for _ in range(RESTORE_ATTEMPTS):
+        if nodes.ask(random_.choice(nodes.ids), "CONFIG", "SET", "replicas", str(COPIES), seconds=10) == b"OK":
+            break
+        wait(1)
     return f"nodes {killed}"

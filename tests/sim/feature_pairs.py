@@ -116,7 +116,7 @@ def _without_replica(request: Request) -> bool:
     table = node.config.metadata
     records = [table.shards[group] for group in request.groups.values() if group in table.shards]
     is_elsewhere = (len(each.replicas) < len(table.nodes) and node.id not in each.replicas for each in records)
-    return request.cluster.copies > 0 and any(is_elsewhere)
+    return table.copies > 0 and any(is_elsewhere)
 
 
 def _across_seal(request: Request) -> bool:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from redraft.ids import FIRST_SHARD_GROUP
 from sim.events import SECOND
 from sim.profiles import parameter
+from sim.quiescence_chaos import MAX_GROUPS
 from sim.single_request import SingleRequest
 
 if TYPE_CHECKING:
@@ -42,11 +43,9 @@ class ReplicaChaos:
         if up and cluster.replica_counts and random.random() < 0.3:
             count = random.choice(cluster.replica_counts)
             cluster.note_event(None, f"set replicas to {count}")
-            SingleRequest(
-                cluster,
-                random.choice(up),
-                ("REDRAFT", "CONFIGURE", "replicas", count, "once-limit", random.randrange(10**6, 10**7)),
-            )
+            spread = random.choice((0, 1000)) if cluster.moves_slots and len(cluster.groups) < MAX_GROUPS else 0
+            shared = "once-limit", random.randrange(10**6, 10**7), "auto-spread", spread
+            SingleRequest(cluster, random.choice(up), ("REDRAFT", "CONFIGURE", "replicas", count, *shared))
         elif up and 0 < (copies := up[0].node.config.metadata.copies) < len(members):
             shard = random.randrange(len(cluster.groups) - 1) + FIRST_SHARD_GROUP
             nodes = sorted(random.sample(members, copies))
