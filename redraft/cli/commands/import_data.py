@@ -23,12 +23,13 @@ from redraft.cli.common.progress import ProgressLine, bar
 from redraft.cli.common.temp_dir import scratch
 from redraft.cli.transfer import agreement, report, source_files
 from redraft.cli.transfer.change_applier import marker_name
+from redraft.cli.transfer.differences import Comparison
 from redraft.cli.transfer.file_import import FileImport
 from redraft.cli.transfer.file_source import FileSource
 from redraft.cli.transfer.live import LiveImport
 from redraft.cli.transfer.loader import EXIT_INCOMPLETE, KEEP, REFUSE, add_existing
 from redraft.cli.transfer.selection import Selection, add_selection
-from redraft.cli.transfer.source import connect_source
+from redraft.cli.transfer.source import Source, connect_source
 from redraft.common.addresses import is_url, parse_endpoint
 from redraft.errors import UserError
 
@@ -131,13 +132,14 @@ def _import(words: list[str]) -> tuple[dict[str, Any], bool]:
     selection = Selection(options.db, options.match, options.exclude, drops_field_ttls=options.drop_field_ttls)
     if selection.merges_databases and options.existing == REFUSE and not options.dry_run:
         parser.error("--db merges databases whose keys may collide; choose --existing replace or keep")
-    connector = Connector(options.node_address, credentials_of(options), tls_of(parser, options))
+    tls = tls_of(parser, options)
+    connector = Connector(options.node_address, credentials_of(options), tls)
     line = ProgressLine(prints_when_piped=True)
     try:
         if connect is None:
             result = _import_files(options, connector, selection, line)
         else:
-            result = _import_live(options, connect, connector, selection, line)
+            result = _import_live(options, connect, connector, tls, selection, line)
         if not options.dry_run and result.get("brought") == 0 and not result["keys"] and not result.get("executed"):
             line.say("redraft: warning: no keys were imported; the source has none, or none is selected")
     finally:
@@ -195,17 +197,23 @@ def _import_live(
     options: argparse.Namespace,
     connect: Callable[[], NodeClient],
     connector: Connector,
+    tls: Tls | None,
     selection: Selection,
     line: ProgressLine,
 ) -> dict[str, Any]:
     if options.existing == KEEP and not options.scan:
         raise UserError("--existing keep needs an RDB file or --scan: replicated writes would modify the kept keys")
     with scratch("import", options.spool) as directory:
+        Source(connect).check(lambda _: None)  # the import repeats its warnings
+        differences = [*Comparison(connect, connector, tls).differences()]
+        for difference in differences:
+            line.say(f"redraft: {difference}")
+        compared = {"differences": [each._asdict() for each in differences]}
         live = LiveImport(connect, connector, selection, line, directory)
         if options.scan:
-            return live.scan(options.existing)
+            return live.scan(options.existing) | compared
         name = marker_name(repr((options.source, options.db, options.match, *options.exclude)).encode())
-        return live.run(name, options.existing, options.cut_over)
+        return live.run(name, options.existing, options.cut_over) | compared
 
 
 def _percent(part: float) -> str:

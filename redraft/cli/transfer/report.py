@@ -133,6 +133,8 @@ def _lines(report: dict[str, Any]) -> Iterator[str]:
         yield f"{counted(failures, 'key or command', 'keys or commands')} failed before the import was resumed"
     if report.get("evicted"):
         yield EVICTED
+    if differences := report.get("differences"):
+        yield f"check before switching clients: {', '.join(each['subject'] for each in differences)}"
 
 
 def _named(count: int, singular: str, plural: str, errors: list[str]) -> Iterator[str]:
