@@ -18,7 +18,7 @@ class EntryKind(enum.IntEnum):
     """The type of a log entry."""
 
     NOOP = 0
-    """The entry a new leader starts its term with (thesis section 6.4); its data is empty."""
+    """The entry a new leader starts its term with (thesis section 6.4), or a barrier; its data is empty."""
     NORMAL = 1
     """Application data, opaque to Raft."""
     CHANGE = 2

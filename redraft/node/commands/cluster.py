@@ -25,6 +25,7 @@ from redraft.node.dispatch.forward_request import ForwardedRequest
 from redraft.node.node import Node, SessionContext
 from redraft.node.peers.fencing import PING_INTERVAL_MS
 from redraft.node.placement.membership import LEADERS_ARE_BALANCED
+from redraft.node.sessions.probes import probes_for_cluster
 from redraft.node.sessions.session import NO_REPLY
 from redraft.node.shards.context import ShardContext
 from redraft.node.status.replication import followed_shard
@@ -71,8 +72,8 @@ def _master(node: Node, shard_ctx: ShardContext) -> NodeId:
 
 
 def _note_cluster_client(context: SessionContext) -> None:
-    """Record a request for the topology, unless the client sees only one node and so adds up no answers."""
-    if not context.node.is_gateway:
+    """Record a request for the topology, unless the client only probes or sees one node, and so adds up no answers."""
+    if not (context.node.is_gateway or probes_for_cluster(context.session)):
         context.node.clients.cluster_clients.on_topology_request(context.session)
 
 
@@ -92,8 +93,10 @@ def _members(node: Node, shard_ctx: ShardContext) -> list[NodeId]:
 
 
 def _all_members(node: Node) -> list[NodeId]:
-    """Return the members of all shards that have a known address, starting with the first shard's leader."""
-    return list(dict.fromkeys(member for shard_ctx in node.listed_shards() for member in _members(node, shard_ctx)))
+    """Return the members of all shards that have a known address, starting with the first shard's leader. This node
+    is included even without a replica, because clients need its `myself` line."""
+    members = [member for shard_ctx in node.listed_shards() for member in _members(node, shard_ctx)]
+    return list(dict.fromkeys([*members, *filter(node.network.members.address, [node.id])]))
 
 
 def _led_ranges(node: Node, member: NodeId) -> list[tuple[int, int]]:

@@ -22,6 +22,7 @@ from redraft.node.base.shared_config import ConfigRequest, RewriteConfig, SetCon
 from redraft.node.node import Node, SessionContext
 from redraft.node.sessions.blocked import Blocked, WaitKind
 from redraft.node.sessions.gather import CHANGE, acknowledge, node_operation
+from redraft.node.sessions.probes import READ_CONFIG
 from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.node.users.editor import Edit
 from redraft.resp.reply import OK, Map
@@ -40,6 +41,7 @@ container("CONFIG", -2, group="server", since="2.0.0", summary="Read and change 
     history="7.0.0 Takes several patterns", traits="in_place while_unconfirmed",
 )  # fmt: skip
 def get(context: SessionContext, argv: list[bytes]) -> Any:
+    context.session.flags.add(READ_CONFIG)
     found = [
         (name, _REPLICAS.kind.show(_current(context.node, _REPLICAS)) if name.lower() == _REPLICAS.name else value)
         for name, value in context.node.settings.get(argv[2:])

@@ -352,14 +352,12 @@ def _replication(node: Node, session: Session | None = None) -> Lines:
             "slave_read_only": 1,
             "replica_announced": 1,
         }
-    followers = replication.followers(node)
-    linked = [peer for peer in followers if node.peers.linked(peer)]
-    lines["connected_slaves"] = len(linked)
+    replicas = replication.connected_replicas(node)
+    lines["connected_slaves"] = len(replicas)
     if node.settings.required_followers:
         lines["min_slaves_good_slaves"] = min(node.policy.min_replicas.good_followers.values(), default=0)
-    for number, peer in enumerate(linked):
+    for number, (peer, follower) in enumerate(replicas.items()):
         host, port = host_and_port(node.network.members.address(peer))
-        follower = followers[peer]
         state = "send_bulk" if follower.needs_snapshot else "online"
         lag = (node.network.liveness.silence_ms(peer) or 0) // 1000
         lines[f"slave{number}"] = f"ip={host},port={port},state={state},offset={follower.offset},lag={lag}"

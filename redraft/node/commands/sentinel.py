@@ -19,6 +19,7 @@ from redraft.node.node import SessionContext
 from redraft.node.peers.fencing import SILENCE_MS
 from redraft.node.sentinel.link import SentinelLink
 from redraft.node.sentinel.topology import Address, Instance, Topology
+from redraft.node.sessions.probes import ASKED_MASTERS, probes_for_sentinel
 from redraft.resp.reply import NIL_ARRAY, Map, Status
 
 _FLAGS = "admin noscript loading stale"
@@ -51,10 +52,10 @@ def _master_name(context: SessionContext) -> bytes:
     return os.fsencode(name)
 
 
-def _topology(context: SessionContext, name: bytes) -> Topology:
+def _topology(context: SessionContext, name: bytes, *, is_probe: bool = False) -> Topology:
     if name != _master_name(context):
         raise CommandError("ERR No such master with that name")
-    return context.node.sentinel.discover(context.session)
+    return context.node.sentinel.discover(context.session, is_probe=is_probe)
 
 
 def _usable_sentinels(topology: Topology) -> int:
@@ -142,7 +143,9 @@ def get_master_addr_by_name(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_sub("SENTINEL MASTERS", 2, summary="List the only master with its state")
 def masters(context: SessionContext, argv: list[bytes]) -> Any:
-    return [_describe_master(context, _topology(context, _master_name(context)))]
+    context.session.flags.add(ASKED_MASTERS)
+    topology = _topology(context, _master_name(context), is_probe=probes_for_sentinel(context.session))
+    return [_describe_master(context, topology)]
 
 
 @_sub("SENTINEL MASTER", 3, summary="Return the master's state", syntax="master-name")

@@ -153,9 +153,9 @@ def role(context: SessionContext, argv: list[bytes]) -> Any:
     if (master := replication.reported_master(node, context.session)) is None:
         replicas = [
             [*map(_text, host_and_port(node.network.members.address(member))), _text(follower.offset)]
-            for member, follower in replication.followers(node).items()
+            for member, follower in replication.connected_replicas(node).items()
         ]
-        return [b"master", replication.offset(node) if replicas else 0, replicas]
+        return [b"master", replication.offset(node) if replication.followers(node) else 0, replicas]
     host, port, is_connected = master
     return [b"slave", host.encode(), port, b"connected" if is_connected else b"connect", replication.offset(node)]
 

@@ -15,7 +15,6 @@ from redraft.node.node import SessionContext
 from redraft.node.replica.durability_waits import DurabilityTarget, Durable
 
 _TIMEOUT_NOT_AN_INTEGER = "ERR timeout is not an integer or out of range"
-_NOT_ALWAYS = "ERR WAITAOF cannot be used when numlocal is set but appendfsync is not always."
 
 
 def _timeout_ms(context: SessionContext, word: bytes) -> int:
@@ -31,14 +30,18 @@ def _last_write(context: SessionContext) -> int:
     return max(context.session.written.get(context.shard_ctx.shard.group, 0), context.shard_ctx.lifecycle.slots_index)
 
 
-def _wait(context: SessionContext, wanted: DurabilityTarget, timeout_ms: int) -> Any:
+def _wait(context: SessionContext, wanted: DurabilityTarget, timeout_ms: int, *, needs_barrier: bool = False) -> Any:
     waits = context.shard_ctx.durability_waits
+    if context.in_transaction and needs_barrier and context.session.written:
+        return wanted.reply(Durable(0, 0))
     if context.in_transaction and (context.node.is_sharded() or context.shard_ctx.shard.raft.leader is None):
         # Other leaders cannot be asked from here, but every acknowledged write is on a majority.
         replicas = [len(record.replicas) for record in context.node.config.metadata.shards.values() if record.slots]
         return wanted.reply(Durable(1, min(replicas, default=1) // 2))
     if context.in_transaction:
         return wanted.reply(waits.durable(wanted.write_index))
+    if needs_barrier and wanted.write_index:
+        wanted = wanted._replace(write_index=waits.barrier_after(wanted.write_index))
     return waits.wait(context.session, wanted, timeout_ms)
 
 
@@ -67,6 +70,5 @@ def waitaof(context: SessionContext, argv: list[bytes]) -> Any:
     here = parse.integer_in(argv[1], 0, 1, errors.OUT_OF_RANGE)
     others = parse.integer_in(argv[2], 0, INT64_MAX, errors.MUST_BE_POSITIVE)
     timeout_ms = _timeout_ms(context, argv[3])
-    if here and context.node.settings.appendfsync != "always":
-        raise CommandError(_NOT_ALWAYS)
-    return _wait(context, DurabilityTarget(_last_write(context), here, others, list, argv), timeout_ms)
+    wanted = DurabilityTarget(_last_write(context), here, others, list, argv)
+    return _wait(context, wanted, timeout_ms, needs_barrier=context.node.settings.appendfsync != "always")

@@ -4,6 +4,9 @@ An acknowledged write is already on a majority of disks; these commands can wait
 after their fsync, so the leader compares their match indexes with the index of the client's last write. That may have
 gone to another shard, so a node must also have the shard's last migration.
 
+Without `appendfsync always`, an acknowledgement does not imply an fsync. WAITAOF then waits for a *barrier*: a later
+no-op entry, which every replica fsyncs together with the log before it.
+
 Invariant: a session has at most one wait, and is blocked while it lasts.
 """
 
@@ -17,12 +20,17 @@ from redraft.commands import errors
 from redraft.commands.blocking_pops import with_remaining_timeout
 from redraft.commands.command import Reply
 from redraft.common.clock import Clock
+from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
 from redraft.node.sessions.blocked import Blocked, WaitKind
 from redraft.node.sessions.origin import SessionKind
 from redraft.node.sessions.registry import SessionRegistry
 from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.raft.member import RaftNode
+from redraft.raft.messages import EntryKind
+
+_NO_BARRIER_YET = INT64_MAX
+"""Stands for the index of a barrier that Raft does not accept now. No node has it."""
 
 
 class Durable(NamedTuple):
@@ -55,6 +63,17 @@ class DurabilityWaits:
         """The durability target of each waiting session."""
         self._queues: dict[tuple[int, int], list[tuple[int, int, Session]]] = {}
         """By the numbers of nodes that they want, the sessions in the order of their write indexes and ids."""
+        self._barrier = (0, 0)
+        """The term and index of the last barrier."""
+
+    def barrier_after(self, index: int) -> int:
+        """Return the index of a barrier that follows an entry, proposing one if needed."""
+        raft = self._raft
+        if self._barrier < (raft.term, index):
+            if not raft.accepts_proposal(0):
+                return _NO_BARRIER_YET
+            self._barrier = raft.term, raft.propose(b"", EntryKind.NOOP)
+        return self._barrier[1]
 
     def wait(self, session: Session, wanted: DurabilityTarget, timeout_ms: int) -> Reply:
         """Reply once the durability target is met or the timeout expires (0: no timeout)."""
@@ -102,6 +121,10 @@ class DurabilityWaits:
         if self._raft.leader is None:
             return
         for queue in [*self._queues.values()]:
+            while queue and queue[-1][0] == _NO_BARRIER_YET and self._raft.accepts_proposal(0):
+                session, index = queue.pop()[2], self.barrier_after(self._raft.last_index)
+                self.wanted[session] = self.wanted[session]._replace(write_index=index)
+                insort(queue, (index, session.id, session))
             while queue and _is_enough(self.durable(queue[0][0]), self.wanted[queue[0][2]]):
                 self._answer(queue[0][2])
 

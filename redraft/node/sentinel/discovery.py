@@ -73,6 +73,8 @@ class SentinelDiscovery:
         self._new_links: set[NodeId] = set()
         self._published: dict[Audience, Topology] = {}
         """The topology that each audience's subscribers know."""
+        self._told_no_master: set[Session] = set()
+        """The sessions whose last lookup has failed, and that have not heard of a master since."""
         self._was_master = False
         self._quorum_seen_ms = node.monotonic_ms()
         node.network.queries.serve(ANNOUNCEMENT, self._on_announcement)
@@ -95,10 +97,12 @@ class SentinelDiscovery:
         self._reader.last_master = view.master
         self._reader.peer_ports = dict(view.peer_ports)
 
-    def discover(self, session: Session) -> Topology:
-        """Return the topology for a client, and follow its changes from now on."""
-        self._schedule()
+    def discover(self, session: Session, *, is_probe: bool = False) -> Topology:
+        """Return the topology for a client and, unless it only probes, follow its changes from now on."""
         audience = self._reader.audience_of(session)
+        if is_probe:
+            return self._reader.read(audience)
+        self._schedule()
         if not (self._has_clients or audience.at_sentinel_port):
             self._has_clients = self._is_active = True
             self._announce()
@@ -118,7 +122,12 @@ class SentinelDiscovery:
             is_usable = topology.master.is_up or self._reader.audience_of(session).at_sentinel_port
         else:
             is_usable = not topology.is_master_reachable and self._node.settings.redirect == "proxy"
-        return topology.master if is_usable and topology.is_master_known else None
+        if is_usable and topology.is_master_known:
+            self._told_no_master.discard(session)
+            return topology.master
+        if not session.is_internal:
+            self._told_no_master.add(session)
+        return None
 
     def refuses_handshake(self, session: Session) -> bool:
         """Whether the Sentinel port closes a connection at HELLO, because this node is isolated and can name no master.
@@ -177,6 +186,7 @@ class SentinelDiscovery:
         return self._is_active or self._has_port()
 
     def _forget(self, session: Session) -> None:
+        self._told_no_master.discard(session)
         if session.subscriptions is not None and self._reader.audience_of(session).at_sentinel_port:
             self.port_channels.forget(session)
 
@@ -209,7 +219,10 @@ class SentinelDiscovery:
         before = self._published.get(audience, after)
         if not after.master.is_up:  # never announce a switch to a node that is not the master
             is_handing_over = before.master.is_up and after.is_master_reachable and self.has_quorum()
-            after = after._replace(master=before.master._replace(is_up=is_handing_over))
+            master = before.master._replace(is_up=is_handing_over)
+            after = after._replace(master=master, is_master_known=before.is_master_known)
+        elif self._told_no_master:
+            self._name_master(audience, before, after)
         self._published[audience] = after
         if after == before:
             return
@@ -217,9 +230,22 @@ class SentinelDiscovery:
         events = list(events_between(before, after, name))
         if audience.at_sentinel_port:
             events[:0] = sentinel_events_between(before, after, name, self._node.cluster.id)
+        self._send(audience, events, lambda session: self._reader.audience_of(session) == audience)
+
+    def _name_master(self, audience: Audience, before: Topology, after: Topology) -> None:
+        """Announce the master to listeners that were told of none, also if it is the previous one or they have
+        subscribed too late for the switch. Jedis does not ask again."""
+        listeners = {
+            each for each in self._told_no_master if each.subscriptions and self._reader.audience_of(each) == audience
+        }
+        self._told_no_master -= listeners
+        if listeners and not _has_switched(before, after):
+            event = _switch_event(before, after, self._node.settings.sentinel_master_name)
+            self._send(audience, [event], listeners.__contains__)
+
+    def _send(self, audience: Audience, events: list[tuple[bytes, str]], hears: Callable[[Session], bool]) -> None:
         channels = self.port_channels if audience.at_sentinel_port else self._channels
-        subscribers = [each for each in self._registry.clients.values() if each.subscriptions]
-        excluded = {each for each in subscribers if self._reader.audience_of(each) != audience}
+        excluded = {each for each in self._registry.clients.values() if each.subscriptions and not hears(each)}
         for channel, message in events:
             channels.publish_locally(NAMED, channel, os.fsencode(message), excluded)
 
@@ -257,14 +283,14 @@ def _chose_this_node(session: Session) -> bool:
 def events_between(before: Topology, after: Topology, master_name: str) -> Iterator[tuple[bytes, str]]:
     """Yield the channel and message of each change."""
     master = f"{master_name} {_endpoint(after.master)}"
-    has_switched = after.master.address != before.master.address
+    has_switched = _has_switched(before, after)
     if has_switched:
         is_lost = any(
             each.node == before.master.node and not each.is_up for each in (*after.replicas, *after.sentinels)
         )
         if before.master.is_up and is_lost:  # the election ended within one tick
             yield b"+sdown", f"master {master_name} {_endpoint(before.master)}"
-        yield SWITCH_MASTER, f"{master_name} {_endpoint(before.master)} {_endpoint(after.master)}"
+        yield _switch_event(before, after, master_name)
     elif after.master.is_up != before.master.is_up:
         yield _health_channel(after.master), f"master {master}"
     was_up = {} if has_switched else {each.address: each.is_up for each in before.replicas}
@@ -288,6 +314,14 @@ def sentinel_events_between(
             yield b"+sentinel", message
         if sentinel.is_up != was_up.get(sentinel.address, True):
             yield _health_channel(sentinel), message
+
+
+def _has_switched(before: Topology, after: Topology) -> bool:
+    return after.master.address != before.master.address or (after.is_master_known and not before.is_master_known)
+
+
+def _switch_event(before: Topology, after: Topology, master_name: str) -> tuple[bytes, str]:
+    return SWITCH_MASTER, f"{master_name} {_endpoint(before.master)} {_endpoint(after.master)}"
 
 
 def _endpoint(instance: Instance) -> str:

@@ -34,10 +34,11 @@ class Persist(NamedTuple):
 
     def needs_fsync(self, appendfsync: str) -> bool:
         """Whether an fsync must precede `on_persisted`. With `everysec` and `no`, a power failure may lose acknowledged
-        writes, but never a term, a vote, a membership change or the replacement of conflicting entries."""
+        writes, but never a term, a vote, a membership change or the replacement of conflicting entries. A no-op is
+        fsynced for WAITAOF."""
         if appendfsync == "always" or self.ready.forces_sync or self.group == METADATA_GROUP:
             return True
-        return any(entry.kind is EntryKind.CHANGE for entry in self.ready.entries)
+        return any(entry.kind is not EntryKind.NORMAL for entry in self.ready.entries)
 
 
 class MultiNodePersist(Persist):

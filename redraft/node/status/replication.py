@@ -66,6 +66,17 @@ def followers(node: Node) -> dict[NodeId, Follower]:
     return dict(sorted(found.items()))
 
 
+def connected_replicas(node: Node) -> dict[NodeId, Follower]:
+    """Return the followers that INFO and ROLE list, in id order. Clients pass their number to WAIT, whose reply is the
+    minimum over the shards, so there are no more than any shard has reachable."""
+    members = node.network.members
+    found = {peer: each for peer, each in followers(node).items() if members.is_reachable(peer)}
+    shards = [node.shards[index].shard for index in node.slot_map.all_shards() if index < len(node.shards)]
+    copies = min((sum(map(members.is_reachable, members.of_shard(each))) for each in shards), default=0)
+    listed = sorted(found, key=lambda peer: found[peer].needs_snapshot)[: max(0, copies - 1)]
+    return {peer: found[peer] for peer in sorted(listed)}
+
+
 def followed_shard(node: Node, member: NodeId) -> ShardContext:
     """Return the shard whose leader is reported as a member's master, since Redis allows only one.
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
 from redraft.shard.shard import FULL_BYTES
-from support.fleet import Fleet, say
+from support.fleet import Fleet, deaf, say
 from support.processes import ReplyError
 from support.world import Client
 
@@ -125,10 +127,46 @@ def test_invalid_arguments_are_rejected(client: Client, line: str, error: str) -
     assert client(line) == ReplyError(error)
 
 
-def test_waitaof_claims_no_durability_if_fsync_is_not_awaited(client: Client) -> None:
-    client("CONFIG SET appendfsync everysec")
-    assert str(client("WAITAOF 1 0 0")).startswith("ERR WAITAOF cannot be used")
-    assert client("WAITAOF 0 0 0") == [1, 0]
+@pytest.mark.parametrize("mode", ["everysec", "no"])
+@pytest.mark.parametrize("node", [1, 2])
+def test_waitaof_makes_the_replicas_fsync_and_counts_only_those_that_have(mode: str, node: int) -> None:
+    fleet = Fleet(appendfsync=mode)
+    fleet.elect()
+    client = fleet[node].connect()
+    assert say(fleet, client, "SET k v", "WAIT 2 0") == [b"OK", 2]
+    assert say(fleet, client, "MULTI", "WAITAOF 1 2 0", "EXEC")[-1] == [[0, 0]]
+    fleet[3].hold = True
+    assert say(fleet, client, "WAITAOF 1 1 0") == [[1, 1]]
+    assert [each.needs_fsync(mode) for each in fleet[3].node.persisting] == [True]
+    raft = fleet[1].node.shards[0].shard.raft
+    barrier = raft.last_index
+    assert say(fleet, client, "WAITAOF 1 2 0") == []
+    fleet[3].release()
+    fleet.settle()
+    assert (client.replies(), raft.last_index) == ([[1, 2]], barrier)
+
+
+def test_waitaof_outlasts_a_leadership_transfer_that_fails() -> None:
+    fleet = Fleet(appendfsync="no")
+    fleet.elect()
+    client = fleet[1].connect()
+    say(fleet, client, "SET k v")
+    with deaf(fleet[2].node.shards[0].shard.raft):
+        say(fleet, fleet[1].connect(), "REDRAFT TRANSFER 2")
+        assert say(fleet, client, "WAITAOF 1 1 0") == []
+        fleet.pass_time(6000)
+    assert client.replies() == [[1, 1]]
+
+
+def test_waitaof_waits_for_room_in_the_log() -> None:
+    fleet = Fleet(appendfsync="no")
+    fleet.elect()
+    client = fleet[1].connect()
+    say(fleet, client, "SET k v")
+    with mock.patch.object(fleet[1].node.shards[0].shard.raft, "accepts_proposal", return_value=False):
+        assert say(fleet, client, "WAITAOF 1 2 0") == []
+    say(fleet, fleet[1].connect(), "SET other v")
+    assert client.replies() == [[1, 2]]
 
 
 def test_a_wait_that_times_out_as_its_node_is_removed_gets_a_reply(fleet: Fleet) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from support.fleet import Fleet, say
-from support.sentinel import address, column, master_of, started
+from support.sentinel import address, at_sentinel_port, column, master_of, started
 from support.shards import PartiallyReplicatedWorld
 from support.world import Client, World
 
@@ -162,3 +162,47 @@ def test_only_ioredis_sees_the_role_of_a_replica_and_only_with_discovery() -> No
     assert replicas_for("ioredis") == []
     say(fleet, fleet[1].connect(), "SENTINEL SLAVES mymaster")
     assert (replicas_for("ioredis"), replicas_for("Lettuce")) == ([2, 3], [])
+
+
+@pytest.mark.parametrize("port", [0, 26379])
+@pytest.mark.parametrize("is_late", [False, True])
+@pytest.mark.parametrize("was_master", [False, True])
+def test_a_listener_that_was_told_of_no_master_hears_of_its_own_node(
+    port: int, is_late: bool, was_master: bool
+) -> None:
+    fleet = (started if was_master else Fleet)(sentinel_port=port)
+    listener = at_sentinel_port(fleet[1]) if port else fleet[1].connect()
+    master_of(listener)
+    fleet.cut(1)
+    assert master_of(listener) is None
+    if not is_late:
+        say(fleet, listener, "SUBSCRIBE +switch-master")
+    fleet.heal()
+    if not was_master:
+        fleet.elect()
+    fleet.pass_time(200)
+    if is_late:
+        say(fleet, listener, "SUBSCRIBE +switch-master")
+    fleet.pass_time(200)
+    assert [each[2].split()[3:] for each in listener.replies()] == [address(1)]
+
+
+@pytest.mark.parametrize(
+    ("lines", "is_discovery"),
+    [
+        (["CLIENT SETINFO LIB-NAME SE.Redis"], False),
+        (["CLIENT SETNAME host(SE.Redis-v2.6)"], False),
+        (["CONFIG GET databases"], False),
+        (["CLIENT SETINFO LIB-NAME SE.Redis", "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"], True),
+        (["CLIENT SETINFO LIB-NAME redis-py"], True),
+        ([], True),
+    ],
+)
+def test_a_probe_for_a_sentinel_changes_nothing_for_other_clients(lines: list[str], is_discovery: bool) -> None:
+    fleet = started()
+    say(fleet, fleet[1].connect(), *lines, "SENTINEL MASTERS")
+    other = fleet[2].connect()
+    info = say(fleet, other, "CLIENT SETINFO LIB-NAME ioredis", "INFO replication")
+    fleet.cut(2)
+    fleet.pass_time(1500)
+    assert ("role:slave" in str(info), other.closed) == (is_discovery, is_discovery)

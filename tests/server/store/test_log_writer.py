@@ -61,7 +61,7 @@ def test_a_candidacy_is_always_synced_and_entries_only_with_fsync_always(member:
     member.raft.step(VoteReply(TWO, ONE, member.raft.term, granted=True))
     assert member.raft.leader is not None
     by_always = int(member.persistence._settings.appendfsync == "always")
-    assert member.fsyncs_of_a_ready() == by_always
+    assert member.fsyncs_of_a_ready() == 1, "a no-op is a barrier for WAITAOF"
     member.raft.propose(b"x")
     assert member.fsyncs_of_a_ready() == by_always
 
