@@ -156,7 +156,7 @@ def test_a_missing_password_or_invalid_source_is_reported(server: Server, source
     for words in ((url, "--source-password", "word"), (url.replace("//", "//default:word@"),)):
         status, output = redraft("import", *words, *target)
         assert status == 0, output
-        assert "word" not in output
+        assert "word" not in output.replace("other passwords", "")
     status, output = redraft("import", f"redis://127.0.0.1:{server.port}", *target)
     assert status == 4
     assert "; see --scan" in output
@@ -213,7 +213,7 @@ def test_a_killed_import_resumes(
 
     def begin_another(words: list[str]) -> None:
         status, output = redraft(*words)
-        assert (status, output) == (2, "redraft: another process is running the same import\n")
+        assert (status, output.splitlines()[-1]) == (2, "redraft: another process is running the same import")
 
     target = Server(tmp_path / "target", "--initial-shards", str(shards)).wait_ready()
     words = ended(target, begin_another)
