@@ -9,8 +9,8 @@ from redraft.cluster import changes, metadata_group, records, table
 from redraft.cluster.changes import (
     Admit,
     Announce,
-    Configure,
     BootstrapCluster,
+    Configure,
     ConfirmEviction,
     ConfirmMinReplicas,
     ConfirmSizes,

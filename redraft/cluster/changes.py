@@ -41,6 +41,7 @@ class Configure(msgspec.Struct, frozen=True, array_like=True, tag="configure"):
     """The new number of replicas per shard; 0 means one on every node."""
     is_default: bool = False
     """Whether that number applies only to a cluster that has never had one."""
+    removed: tuple[str, ...] = ()
 
 
 class Admit(msgspec.Struct, frozen=True, array_like=True, tag="admit"):

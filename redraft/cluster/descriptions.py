@@ -42,7 +42,7 @@ def describe_change(change: Change) -> str:
             return f"node {change.node} is at {change.address} and supports feature level {change.level}"
         case Configure(settings, replicas):
             count = [] if replicas is None else [f"replicas {replicas or 'all'}"]
-            return f"cluster settings are changed: {', '.join([*count, *settings])}"
+            return f"cluster settings are changed: {', '.join([*count, *settings, *change.removed])}"
         case Admit():
             return f"the node at {change.address} is admitted to the cluster"
         case Retire(successor=successor) if successor:

@@ -32,9 +32,10 @@ class SharedSettings(msgspec.Struct, frozen=True, array_like=True):
     last_initial_node: NodeId = NO_NODE
     """The nodes that join before the initial members have made their declarations do not contradict them."""
 
-    def assign(self, values: Values) -> SharedSettings:
-        """Return the version with an operator's values."""
-        return structs.replace(self, values=self.values | values, assigned=self.assigned.union(values))
+    def assign(self, values: Values, removed: Collection[str] = ()) -> SharedSettings:
+        """Return the version with an operator's changes."""
+        kept = {name: value for name, value in self.values.items() if name not in removed}
+        return structs.replace(self, values=kept | values, assigned=self.assigned.difference(removed).union(values))
 
     def declare(self, node: NodeId, own: Values, members: Collection[NodeId]) -> SharedSettings:
         """Return the version in which a node's configuration has the values `own`."""
@@ -47,7 +48,7 @@ class SharedSettings(msgspec.Struct, frozen=True, array_like=True):
             if is_withdrawn:
                 del values[name]
                 given.discard(None)
-            if len(given) == 1 and (value := given.pop()) is not None and value != values.get(name):
+            if len(given) == 1 and (value := own.get(name)) is not None and value != values.get(name):
                 values[name] = value
                 assigned.discard(name)
         assigned |= values.keys() & _PERMANENT

@@ -239,7 +239,7 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def _configure(self, change: Configure) -> ClusterMetadata:
-        copies, settings = self.copies, self.settings.assign(change.settings)
+        copies, settings = self.copies, self.settings.assign(change.settings, change.removed)
         if change.replicas is not None and not (change.is_default and copies):
             copies = change.replicas or EVERY_NODE
         if copies and not self.copies and self.leaving():  # its removal has no records of replica moves

@@ -69,6 +69,7 @@ USAGES = {
     "TRANSACTIONS": "",
     "TRANSFER": "<node-id>",
     "TRANSFER-SHARD": "<shard-id> <node-id>",
+    "UNCONFIGURE": "<name> [<name> ...]",
     "VIEW": "",
 }
 """Usage strings of the subcommands that HELP lists. The other subcommands are used only by nodes."""

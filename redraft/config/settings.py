@@ -317,8 +317,8 @@ class Settings:
     def follow(self, values: dict[str, str]) -> list[str]:
         """Take the cluster's values at run time, and describe the outcomes. A changed one overrides CONFIG SET."""
         new = {option: value for option, value in self._new_defaults(values).items() if value != self.value(option)}
-        outcomes = [f"{each.name} changes at the next start" for each in new if each.name in sharing.AT_START]
-        new = {option: value for option, value in new.items() if option.name not in sharing.AT_START}
+        outcomes = [f"{each.name} changes at the next start" for each in new if sharing.awaits_start(each, new[each])]
+        new = {option: value for option, value in new.items() if not sharing.awaits_start(option, value)}
         with suppress(CommandError):  # some are valid only together
             self._change(new)
         for option, value in new.items():

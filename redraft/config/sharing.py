@@ -39,6 +39,11 @@ RECOMMENDED = {
 _REDIRECT, _ADVERTISE, _RECOMMENDED = (BY_NAME[each] for each in ("redirect", "advertise-cluster", "recommended"))
 
 
+def awaits_start(option: Option, value: Any) -> bool:
+    """Whether a running node must not take a value. As in Redis, no client can enable DEBUG."""
+    return option.name in AT_START or (option.name == "enable-debug-command" and value != "no")
+
+
 def encode(values: Mapping[Option, Any]) -> dict[str, str]:
     """Format the shared options among `values` for the cluster's metadata."""
     return {

@@ -48,7 +48,8 @@ class Members:
         if len(view.unavailable) == len(view.shards):  # wait for an election, like any command
             rows = checked(await ask(self._node, b"REDRAFT", b"MEMBERS"))
             # A node may still name the former leader of a shard that it lacks.
-            if len(view.shards) > 1 and not any(shard.leader for shard in (await self._view()).shards):
+            may_lack = len(view.shards) > 1 or not all(each.shards_held for each in view.nodes)
+            if may_lack and not any(shard.leader for shard in (await self._view()).shards):
                 raise Problem(503, "no shard has a leader", "CLUSTERDOWN")
             return JSONResponse(as_text(rows))
         return JSONResponse(await member_rows(self._node, view))

@@ -23,6 +23,7 @@ from redraft.levels import NEWEST
         ("1=a 2=a 1= 2=b", "b"),
         ("1=a 2=a set=a 1= 2=", "a"),
         ("1=a 2=a set=b 1=a 2=a", "b"),
+        ("1=a 2=a 2=b 1=", None),
         ("set=b 1=a", "b"),
         ("set=b 1=a 2=a", "a"),
     ],

@@ -19,6 +19,7 @@ def test_own_values_precede_the_clusters_which_precede_the_recommended_ones():
     assert (settings.advertise_cluster, settings.auto_spread, settings.on_unknown_outcome) == (True, 5, "close")
     settings.follow({})
     assert (settings.auto_spread, settings.on_unknown_outcome) == (0, "error")
+    assert settings.enable_debug_command == "no"
 
 
 def test_redirects_keep_the_cluster_advertised():

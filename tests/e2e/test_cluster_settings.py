@@ -48,3 +48,19 @@ def test_an_option_that_is_removed_returns_to_its_default(start):
     again = start("a")
     assert setting(again, "databases") == "16"
     assert Connection(again.port)("KEYS", "*") == []
+
+
+def test_imports_and_restores_copy_a_cluster_with_a_node_that_holds_nothing(start, tmp_path):
+    first = start("a", "--bootstrap", "--recommended", "--replicas", "1")
+    Connection(first.port)("SET", "k", "v")
+    empty, target = start("b", "--join", f"127.0.0.1:{first.port}"), start("c", "--bootstrap")
+    into, client = f"127.0.0.1:{target.port}", Connection(target.port)
+    eventually(lambda: Connection(empty.port)("GET", "k") == b"v")
+    status, output = redraft("import", f"redis://127.0.0.1:{empty.port}", "--scan", "-a", into)
+    assert (status, client("GETDEL", "k")) == (0, b"v"), output
+    first.kill()
+    renamed = start("d", "--bootstrap", "--rename-command", "dump", "", "--rename-command", "scan", "")
+    Connection(renamed.port)("SET", "k", "w")
+    assert redraft("backup", "--to", tmp_path / "backup", "-a", f"127.0.0.1:{renamed.port}")[0] == 0
+    status, output = redraft("restore", "--from", tmp_path / "backup", "--into", into)
+    assert (status, client("GET", "k")) == (0, b"w"), output

@@ -81,9 +81,12 @@ def run(words: list[str]) -> int:
         print(
             f"redraft: warning: shards have {len(addresses)} of {replicas} replicas until nodes join", file=sys.stderr
         )
-    create(addresses, options.shards, replicas, credentials_of(options), tls_of(parser, options))
+    tls, placed = tls_of(parser, options), min(replicas, len(addresses))
+    credentials = create(addresses, options.shards, replicas, credentials_of(options), tls)
+    if options.shards == 1:
+        with NodeClient(addresses[0], credentials, tls) as node:
+            placed = _replicas_of_one_shard(node, options.replicas, len(addresses))
     if options.json:
-        placed = len(addresses) if options.shards == 1 else min(replicas, len(addresses))
         print(json.dumps({"nodes": addresses, "shards": options.shards, "replicas": placed}))
     else:
         nodes = counted(len(addresses), "node", grouped=False)
@@ -119,8 +122,11 @@ def _check(parser: Parser, addresses: list[str]) -> None:
         endpoints |= found
 
 
-def create(addresses: list[str], shards: int, replicas: int, credentials: Credentials | str, tls: Tls | None) -> None:
-    """Bootstrap the cluster and wait until the metadata group and every shard have a leader. Raises UserError."""
+def create(
+    addresses: list[str], shards: int, replicas: int, credentials: Credentials | str, tls: Tls | None
+) -> Credentials | str:
+    """Bootstrap the cluster and wait until the metadata group and every shard have a leader. Returns the credentials,
+    which may have been prompted for. Raises UserError."""
     members = ",".join(f"{number}={address}" for number, address in enumerate(addresses, 1))
     nodes: list[NodeClient] = []
     try:
@@ -137,6 +143,18 @@ def create(addresses: list[str], shards: int, replicas: int, credentials: Creden
         for node in nodes:
             node.close()
     _wait_for_leaders(addresses[0], credentials, tls)
+    return credentials
+
+
+def _replicas_of_one_shard(node: NodeClient, requested: int | None, nodes: int) -> int:
+    """A single shard is on every node, unless the nodes have the recommended settings. Raises UserError."""
+    try:
+        is_recommended = node("CONFIG", "GET", "recommended")[1:] == [b"yes"]
+    except RefusedError:  # CONFIG is renamed or not permitted
+        is_recommended = False
+    if is_recommended and requested:
+        node("REDRAFT", "CONFIGURE", "replicas", str(requested))
+    return min(nodes, requested or DEFAULT_REPLICAS) if is_recommended else nodes
 
 
 def _refuse_shared_port(node: NodeClient, address: str) -> None:

@@ -32,7 +32,7 @@ from redraft.cli.transfer.search_indexes import command_line, creation_commands
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards
 from redraft.cli.transfer.source import Source
-from redraft.cli.transfer.target_checks import EVICTED, EvictionWatch, occupied_databases
+from redraft.cli.transfer.target_checks import EVICTED, EvictionWatch, database_sizes, occupied_databases
 from redraft.cli.transfer.target_database import FieldDeadlines, TargetDatabase
 from redraft.cli.transfer.target_features import Features, target_features
 from redraft.commands.postponed_deadlines import FAR_MS
@@ -182,6 +182,9 @@ class LiveImport:
         if not dry_run:
             check_target(self._connector, existing, self._databases(), can_keep=True)
         counts = {number: count.keys for number, count in self._source.key_counts().items()}
+        if "redraft_version" in self._source.info("server"):
+            with self._source.connect() as node:
+                counts = database_sizes(node)
         scanned = ScanSource(self._source.connect, counts, self._selection)
         if dry_run:
             for _ in scanned.records():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from redraft.cli.common.client import Connector, RefusedError
+from redraft.cli.common.client import Connector, NodeClient, RefusedError
 from redraft.cli.transfer.pipeline import is_transient
 from redraft.cli.transfer.shards import Shards
 from redraft.cli.transfer.source import read_info
@@ -15,19 +15,25 @@ EVICTED = "the target evicted keys during the import; raise its maxmemory"
 
 
 def occupied_databases(connector: Connector) -> set[int]:
-    """The databases that have keys. DBSIZE covers all shards, INFO all database numbers. Raises UserError."""
+    """The databases that have keys. Raises UserError."""
     with connector() as node:
-        occupied = {int(name.removeprefix("db")) for name in read_info(node, "keyspace")}
-        for database in range(MAX_PROBED_DATABASES):
-            try:
-                node("SELECT", str(database))
-            except RefusedError as error:
-                if is_transient(error):
-                    raise
-                break
-            if node("DBSIZE"):
-                occupied.add(database)
-    return occupied
+        return {*database_sizes(node)}
+
+
+def database_sizes(node: NodeClient) -> dict[int, int]:
+    """The keys in each database of a redraft cluster that has any. DBSIZE covers all shards, and INFO all database
+    numbers, but only the node's own replicas. Changes the connection's database. Raises UserError."""
+    sizes = {int(name.removeprefix("db")): 0 for name in read_info(node, "keyspace")}
+    for database in sorted({*range(MAX_PROBED_DATABASES), *sizes}):
+        try:
+            node("SELECT", str(database))
+        except RefusedError as error:
+            if is_transient(error):
+                raise
+            break
+        if size := node("DBSIZE"):
+            sizes[database] = size
+    return sizes
 
 
 class EvictionWatch:

@@ -14,6 +14,9 @@ from functools import partial
 from pathlib import Path
 
 from redraft.cli.common.client import Credentials, NodeClient
+from redraft.config.options import BY_NAME
+from redraft.config.settings import Settings
+from redraft.config.sharing import SHARED
 from redraft.errors import UserError
 from redraft.node.users.replica import RECOVERY_USER
 from redraft.server.processes.parent_pipe import ParentPipe
@@ -42,6 +45,8 @@ def temporary_server(path: Path) -> Iterator[Callable[[], NodeClient]]:
         with process.stdin as configuration:
             configuration.write(f"requirepass {password}\nacl-recovery-password {password}\n")
             configuration.write(f"value-cache-size {CACHE_BYTES}\n")
+            # The restored cluster's settings could rename commands, or split shards during the scan.
+            configuration.write(Settings().overrides([BY_NAME[name] for name in sorted(SHARED - {"databases"})]))
         address = _address(process.stdout)
         reading = threading.Thread(target=process.stdout.read, daemon=True)  # a full pipe would block the server
         reading.start()

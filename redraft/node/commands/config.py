@@ -85,7 +85,7 @@ def set_(context: SessionContext, argv: list[bytes]) -> Any:
     if local != pairs:
         values, level = node.settings.parse_changes(pairs, free=sharing.CLUSTER_ONLY), node.config.metadata.level
         if not (local or context.in_transaction or node.is_gateway or level < CLUSTER_SETTINGS):
-            return node.placement.membership.commit(context.session, _as_change(values), None)
+            return node.placement.membership.commit(context.session, _as_change(node, values), None)
         # As for any fixed option, repeating the current value is allowed.
         for option in [each for each in values if each.name in sharing.CLUSTER_ONLY]:
             if values[option] != _current(node, option):
@@ -106,7 +106,10 @@ def _pairs(argv: list[bytes]) -> list[tuple[bytes, bytes]]:
     return list(zip(argv[2::2], argv[3::2], strict=True))
 
 
-def _as_change(values: dict[Option, Any]) -> Configure:
+def _as_change(node: Node, values: dict[Option, Any]) -> Configure:
+    followers = values.get(BY_NAME["min-replicas-to-write"], node.settings.required_followers)
+    if 0 < values.get(_REPLICAS, 0) <= followers:
+        raise CommandError(f"ERR min-replicas-to-write {followers} would refuse all writes with so few replicas")
     return Configure(sharing.encode(values), values.get(_REPLICAS))
 
 
@@ -120,16 +123,31 @@ def configure(context: SessionContext, argv: list[bytes]) -> Any:
     values = node.settings.parse_changes(_pairs(argv), free=sharing.CLUSTER_ONLY)
     if unshared := [each.name for each in values if each.name not in sharing.SHARED and each is not _REPLICAS]:
         raise CommandError(f"ERR each node has its own {unshared[0]}; use CONFIG SET, or redraft config set")
-    change = _as_change(values)
+    change = _as_change(node, values)
 
     def overriding(name: str, text: str) -> list[int]:
         table = node.config.metadata
         return [each for each in table.nodes if table.settings.declared.get(each, {}).get(name, text) != text]
 
     def reply() -> Map:
+        _lift_holds(node, {*change.settings})
         return Map([(name.encode(), overriding(name, text)) for name, text in change.settings.items()])
 
     return node.placement.membership.commit(context.session, change, reply)
+
+
+@command(
+    "REDRAFT UNCONFIGURE", -3, "noscript no_multi admin", group="server", since="7.0.0", acl="admin dangerous",
+    level=CLUSTER_SETTINGS, summary="Remove shared settings from the cluster, so that their defaults apply",
+)  # fmt: skip
+def unconfigure(context: SessionContext, argv: list[bytes]) -> Any:
+    typed = [each.decode("latin-1").lower() for each in argv[2:]]
+    names = tuple(BY_NAME[each].name if each in BY_NAME else "" for each in typed)
+    if not sharing.SHARED.issuperset(names):
+        raise CommandError(
+            "ERR only shared settings can be removed, and replicas always has a value; see redraft table"
+        )
+    return context.node.placement.membership.commit(context.session, Configure({}, removed=names), None)
 
 
 @_sub("CONFIG RESETSTAT", 2, since="2.0.0", summary="Reset the INFO counters", traits="in_place while_unconfirmed")
@@ -146,7 +164,9 @@ def _reset_statistics(node: Node, request: None) -> None:
 
 @_sub("CONFIG REWRITE", 2, since="2.8.0", summary="Save the current settings to the configuration file")
 def rewrite(context: SessionContext, argv: list[bytes]) -> Any:
-    return _execute(context, RewriteConfig(context.node.user_service.writer.config_lines()))
+    return _execute(
+        context, RewriteConfig(context.node.user_service.writer.config_lines(), context.node.settings.inherited)
+    )
 
 
 def _execute(context: SessionContext, request: ConfigRequest) -> Any:
@@ -183,10 +203,7 @@ def _succeeded(node: Node, request: ConfigRequest) -> Edit | None:
     """Act on a request that can no longer be rolled back. Returns the change to the users that must follow."""
     if isinstance(request, SetConfig):
         named = {name.decode("latin-1").lower() for name, _ in request.pairs}
-        if "maxmemory-policy" in named:
-            node.memory.eviction_hold.on_option_set()
-        if named & {"min-replicas-to-write", "min-slaves-to-write"}:
-            node.policy.min_replicas.hold.on_option_set()
+        _lift_holds(node, named)
         for name, reason in node.settings.ignored():
             if name in named:
                 log.warning("%s has no effect: %s", name, reason)
@@ -195,3 +212,10 @@ def _succeeded(node: Node, request: ConfigRequest) -> Edit | None:
     else:
         node.user_service.writer.on_config_rewritten(request.users)
     return None
+
+
+def _lift_holds(node: Node, named: set[str]) -> None:
+    if "maxmemory-policy" in named:
+        node.memory.eviction_hold.on_option_set()
+    if named & {"min-replicas-to-write", "min-slaves-to-write"}:
+        node.policy.min_replicas.hold.on_option_set()

@@ -115,6 +115,8 @@ class AutoSplit:
         node, table = self._node, self._node.config.metadata
         if len(table.nodes) < 2 or table.level < CLUSTER_SETTINGS or not node.settings.auto_rebalance:
             return False
+        if node.settings.scan_order == "key" and not node.is_sharded():  # that order needs a single shard
+            return False
         is_changing = self._is_measuring or table.leaving() or any(each.leaving for each in table.shards.values())
         return not is_changing and self._may_split() and all(map(node.network.members.is_reachable, table.nodes))
 

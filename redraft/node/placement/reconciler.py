@@ -28,6 +28,7 @@ from functools import partial
 
 from msgspec import structs
 
+from redraft.cluster.capacity import TOLERANT_REPLICAS
 from redraft.cluster.changes import Announce, BootstrapCluster, Configure, Drop, Left, Place, RaiseLevel, ReplicaDeleted
 from redraft.cluster.descriptions import describe_change, describe_conf_change
 from redraft.cluster.placement import TransferLeadership, next_step, next_step_of_shard
@@ -206,7 +207,11 @@ class Reconciler:
         settings, table = self._node.settings, self._node.config.metadata
         is_due = not table.copies and table.settings.values.get("recommended") == "yes"
         if is_due and table.level >= CLUSTER_SETTINGS and not (table.leaving() or self._proposals.pending()):
-            self._proposals.propose(Configure({}, settings.replicas, is_default=True), self._log_refusal)
+            # The option may date from when it had no effect, so it must not take copies away.
+            least = max(TOLERANT_REPLICAS, settings.required_followers + 1) if len(table.nodes) > 1 else 1
+            self._proposals.propose(
+                Configure({}, settings.replicas and max(least, settings.replicas), is_default=True), self._log_refusal
+            )
 
     def _close_stale_links(self) -> None:
         """Cut the links from removed nodes, once they have had time to learn of their removal and answer their clients.

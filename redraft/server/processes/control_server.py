@@ -17,6 +17,7 @@ import trio
 
 from redraft.config.options import Option
 from redraft.config.settings import Settings
+from redraft.config.sharing import SHARED
 from redraft.errors import CommandError
 from redraft.node.base.shared_config import PauseChange, RewriteConfig, SetConfig
 from redraft.server.processes.control_messages import (
@@ -113,8 +114,14 @@ class ControlServer:
         """Set by SHUTDOWN at the shared port."""
 
     def overrides(self) -> str:
-        """The changes since the start, as lines to append to the configuration of a restarted child."""
-        return self.settings.overrides(self._changed)
+        """The changes since the start, as lines to append to the configuration of a restarted child. It gets the shared
+        options when it registers, since it would otherwise declare them as its own."""
+        return self.settings.overrides([each for each in self._changed if each.name not in SHARED])
+
+    def _inherit(self, values: dict[str, str]) -> None:
+        changed = self.settings.pairs(self._changed)
+        self.settings.inherit(values)
+        self.settings.set_many(changed)
 
     async def ping(self) -> None:
         """Wait until every registered child has answered or exited."""
@@ -142,6 +149,7 @@ class ControlServer:
                                     await _broadcast(self._registered, request)
                                 self.stop_requested.set()
                             case RewriteConfig():
+                                self._inherit(request.inherited)
                                 await trio.to_thread.run_sync(self.settings.rewrite, None, request.users)
                     except CommandError as error:
                         channel.send(failure(error))

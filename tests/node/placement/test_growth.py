@@ -136,3 +136,14 @@ def test_members_and_gateways_follow_the_settings_and_differences_are_reported()
     run(fleet, "CONFIG SET once-window 9", 2)
     assert "once-window differs: 6 at node 1,3, 9 at node 2" in json.loads(run(fleet, "REDRAFT OVERVIEW"))["warnings"]
     assert "own requirepass" in str(run(fleet, "REDRAFT CONFIGURE requirepass x"))
+    assert run(fleet, "REDRAFT UNCONFIGURE once-window") == b"OK"
+    fleet.pass_time(2 * RAFT_TICK_MS)
+    assert fleet[2].settings.once_window == gateway.settings.once_window == 3600
+
+
+@pytest.mark.parametrize(("settings", "copies"), [({"replicas": 1}, 3), ({"min_replicas_to_write": 3}, 4)])
+def test_recommended_keeps_the_replicas_that_writes_need(settings, copies):
+    fleet = cluster(5, **settings)
+    assert run(fleet, "CONFIG SET recommended yes") == b"OK"
+    assert converge(fleet).copies == copies
+    assert ("would refuse all writes" in str(run(fleet, "CONFIG SET replicas 3"))) == (copies == 4)
