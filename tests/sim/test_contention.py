@@ -40,7 +40,7 @@ def test_throughput_holds_on_six_nodes_with_different_replicas(distribution):
         counts.append(crowd.count())
         assert counts[-1].per_second > 0.8 * max(counts).per_second, counts
     assert counts[-1].per_second > 1.5 * counts[0].per_second
-    assert counts[-1].calls_per_operation < counts[0].calls_per_operation
+    assert all(each.calls_per_operation < counts[0].calls_per_operation for each in counts[-2:]), counts
 
 
 @pytest.mark.parametrize("workload", ["MULTI of 2", "script of 2"])

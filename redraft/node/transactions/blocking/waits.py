@@ -188,8 +188,11 @@ class CrossShardWaits:
             if (blocked := wait.session.blocked) is not None and blocked.is_queued:
                 blocked.is_queued = False
                 self._registry.census.note(wait.session)
-        if not group.began_ms:  # or each part of a crowd would wait for its own election timeout to count as starved
-            operation.reserved_ticks = (node.running.now_ms() - group.arrived_ms) // node.settings.heartbeat_interval
+        if not group.began_ms:
+            # With less, each part of a crowd would wait for its own election timeout to count as starved. With more, a
+            # later push would wait for the whole crowd.
+            waited_ms = min(node.running.now_ms() - group.arrived_ms, node.settings.election_timeout)
+            operation.reserved_ticks = waited_ms // node.settings.heartbeat_interval
         self._set_timer(operation)
         self._submit(operation)
 

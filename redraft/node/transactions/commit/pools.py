@@ -18,7 +18,7 @@ from redraft.node.transactions.operation import Operation
 
 MIN_OPERATIONS, MIN_KEYS = 8, 24
 """Pooling begins when this many operations wait, with this many keys in all. It ends at half of either."""
-FEW_NODES, SCATTERED_FACTOR = 3, 8
+FEW_NODES, SCATTERED_FACTOR = 3, 3
 """With more nodes, it takes this many times the operations, unless a quarter of them write one key. The pools of
 all nodes run one at a time, so small ones complete less than the concurrent transactions that they replace."""
 REGROUP_TICKS = 3
