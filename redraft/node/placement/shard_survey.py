@@ -24,7 +24,7 @@ class ShardFigures(msgspec.Struct, array_like=True):
     """What one node, or all of them, report."""
 
     sizes: dict[GroupId, int] = {}
-    """From the leaders. A shard is missing while it has keys of another's slots."""
+    """From the leaders. A shard is missing while it has keys of another's slots, or a new replica catches up."""
     rates: dict[GroupId, float] = {}
     """Commands per second, from all replicas."""
     indivisible: list[GroupId] = []
@@ -62,7 +62,7 @@ class ShardSurvey:
             group, keyspace = shard_ctx.shard.group, shard_ctx.shard.keyspace
             if rate := self._node.stats.shard_load.commands_per_second(shard_ctx):
                 found.rates[group] = rate
-            if shard_ctx.is_effective_leader() and not keyspace.hidden():
+            if shard_ctx.is_effective_leader() and not (keyspace.hidden() or shard_ctx.shard.raft.conf.learners):
                 size = found.sizes[group] = keyspace.memory_bytes()
                 if size / REMEASURE_FACTOR < self.indivisible.get(group, 0) < size * REMEASURE_FACTOR:
                     found.indivisible.append(group)
