@@ -57,6 +57,7 @@ FAULTS: dict[str, Series] = {
     "RedraftClockWrong": {"redraft_clock_offset_seconds": ("0.5x20", "-2x20")},
     "RedraftClientsRefused": {"redraft_connections_rejected_total": ("5x20", "0+1x20")},
     "RedraftTransactionUndecided": {"redraft_cross_shard_oldest_undecided_seconds": ("1x20", "11x20")},
+    "RedraftCertificateExpiring": {'redraft_certificate_expiring option="tls-cert-file"': RISES},
 }
 
 

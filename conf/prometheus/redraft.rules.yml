@@ -154,3 +154,10 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "a cross-shard transaction on {{ $labels.instance }} has been undecided for {{ $value | humanizeDuration }}; see redraft transactions"
+
+      - alert: RedraftCertificateExpiring
+        expr: redraft_certificate_expiring == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "a certificate in {{ $labels.option }} of {{ $labels.instance }} expires soon or has expired"

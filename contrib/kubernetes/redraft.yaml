@@ -125,6 +125,9 @@ spec:
               if [ -z "$ZONE" ] && [ -n "$MACHINE" ]; then
                 ZONE=$(redraft zone "$MACHINE" --label "topology.kubernetes.io/zone") || echo "starting without a zone" >&2
               fi
+              if [ -n "${ACCEPTED_SECRET:-}" ]; then
+                set -- --cluster-secret-accepted "$ACCEPTED_SECRET" "$@"
+              fi
               exec redraft server --dir /data --bind ${BIND:-* -::*} --http-port 8080 --rejoin "$CLUSTER:6379" \
                 --announce-address "$HOSTNAME.$CLUSTER-nodes:6379" --require-bootstrap yes --enable-debug-command no \
                 --requirepass "$PASSWORD" --cluster-secret "$CLUSTER_SECRET" --zone "$ZONE" "$@"
@@ -140,6 +143,8 @@ spec:
               valueFrom: {secretKeyRef: {name: "redraft", key: password}}
             - name: CLUSTER_SECRET
               valueFrom: {secretKeyRef: {name: "redraft", key: cluster-secret}}
+            - name: ACCEPTED_SECRET
+              valueFrom: {secretKeyRef: {name: "redraft", key: cluster-secret-accepted, optional: true}}
           ports:
             - {name: redis, containerPort: 6379}
             - {name: http, containerPort: 8080}

@@ -106,6 +106,16 @@ class NodeReport(msgspec.Struct, frozen=True, rename="kebab"):
     """The zone of each member that has one."""
     settings: dict[str, str] | None = None
     """Its current values of the shared options, without defaults; None from older versions."""
+    warnings: list[str] = []
+    """The risks that only this node can see."""
+    key_ids: tuple[str, ...] = ()
+    """Identifies the key with which it signs, and then the others that it accepts; empty from older versions."""
+    address: str = ""
+    """A gateway's host and client port."""
+    shown_settings: dict[str, str] = {}
+    """A gateway's `settings`, as CONFIG GET shows them."""
+    gateways: list[NodeReport] = []
+    """The reports of a member's gateways, if it has asked them. A silent one has only an id and a host."""
 
     def reachable(self) -> set[NodeId]:
         """Return this node and the peers that it reaches."""

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from redraft.cluster.descriptions import format_slots
-from redraft.cluster.reports import MemberStatus, NodeUsage
+from redraft.cluster.reports import MemberStatus, NodeReport, NodeUsage
 from redraft.common.request_latency import LatencySummary
 from redraft.ids import GroupId, NodeId
 from redraft.slots import SlotRanges, ranges_of
@@ -106,6 +106,23 @@ class NodeSummary(msgspec.Struct, frozen=True, rename="kebab"):
     """None if it did not report."""
 
 
+class GatewaySummary(msgspec.Struct, frozen=True):
+    """One connected gateway."""
+
+    id: NodeId
+    address: str
+    version: str | None
+    """None if it did not report."""
+    clients: int | None
+
+    @classmethod
+    def of(cls, report: NodeReport) -> GatewaySummary:
+        """Summarize a gateway's report."""
+        if report.usage is None:
+            return cls(report.id, report.address, None, None)
+        return cls(report.id, report.address, report.usage.version, report.usage.connections)
+
+
 class ClusterView(msgspec.Struct, frozen=True, rename="kebab"):
     """The whole cluster, as far as one node can reach it."""
 
@@ -124,11 +141,12 @@ class ClusterView(msgspec.Struct, frozen=True, rename="kebab"):
     warnings: list[str] = []
     """Risks that do not degrade the cluster."""
     gateway_latency: dict[NodeId, dict[str, LatencySummary]] = {}
-    """Like `NodeUsage.latency`, for the gateways that are connected to `origin`, or for itself if it is one."""
+    """Like `NodeUsage.latency`, for the gateways."""
     tolerated_failures: int | None = None
     """How many more nodes may fail before some shard loses its majority."""
     notes: list[str] = []
     """What adding nodes would not solve."""
+    gateways: list[GatewaySummary] = []
 
 
 decode_view = msgspec.json.Decoder(ClusterView).decode

@@ -11,11 +11,20 @@ from collections.abc import Collection, Iterator, Mapping, Set
 
 from msgspec import structs
 
+from redraft.cluster.agreement import gateway_reports, own_warnings, secret_warnings, setting_differences
 from redraft.cluster.capacity import growth_notes, tolerated_failures
 from redraft.cluster.reports import DISK, MemberStatus, NodeReport, ReplicaReport, ShardReport
-from redraft.cluster.view import ClusterView, NodeSummary, ReplicaState, ReplicaSummary, ShardSummary, name_shards
+from redraft.cluster.view import (
+    ClusterView,
+    GatewaySummary,
+    NodeSummary,
+    ReplicaState,
+    ReplicaSummary,
+    ShardSummary,
+    name_shards,
+)
 from redraft.cluster.zones import zone_warnings
-from redraft.ids import NO_NODE, GroupId, NodeId
+from redraft.ids import NO_NODE, GroupId, NodeId, is_gateway
 from redraft.raft.messages import ConfState
 from redraft.raft.quorum import VoteResult, vote_result
 
@@ -40,6 +49,8 @@ def assemble_view(origin: NodeId, reports: Mapping[NodeId, NodeReport], presumed
     if at_risk := [shard.id for shard in shards if shard.is_under_replicated and shard.leader]:
         problems.append(f"too few healthy replicas of {name_shards(at_risk)}")
     zones = max((report.zones for report in reports.values()), key=len)  # older versions report none
+    gateways = gateway_reports(reports.values())
+    everyone = [reports[each] for each in sorted(reports) if not is_gateway(each)] + gateways
     return ClusterView(
         origin=origin,
         serves=all(shard.leader for shard in shards if shard.slots),
@@ -49,20 +60,17 @@ def assemble_view(origin: NodeId, reports: Mapping[NodeId, NodeReport], presumed
         problems=problems,
         nodes=nodes,
         shards=shards,
-        warnings=[*zone_warnings(shards, zones), *_setting_differences(reports)],
+        warnings=[
+            *zone_warnings(shards, zones),
+            *setting_differences(everyone),
+            *secret_warnings(everyone),
+            *own_warnings(everyone),
+        ],
+        gateways=[*map(GatewaySummary.of, gateways)],
+        gateway_latency={each.id: each.usage.latency for each in gateways if each.usage},
         tolerated_failures=tolerated_failures(shards),
         notes=[*growth_notes(reports[origin], len(nodes), zones)],
     )
-
-
-def _setting_differences(reports: Mapping[NodeId, NodeReport]) -> Iterator[str]:
-    known = {node: each.settings for node, each in sorted(reports.items()) if each.settings is not None}
-    for name in sorted(set[str]().union(*known.values())):
-        by_value: dict[str, list[str]] = {}
-        for node, settings in known.items():
-            by_value.setdefault(settings.get(name, "the default"), []).append(str(node))
-        if len(by_value) > 1:
-            yield f"{name} differs: " + ", ".join(f"{value} at node {','.join(ids)}" for value, ids in by_value.items())
 
 
 def is_quorum(conf: ConfState, nodes: Collection[NodeId]) -> bool:

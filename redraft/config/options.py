@@ -372,7 +372,10 @@ _EFFECTIVE = (
     _row(RAFT, "cluster-secret", Secret(), "",
          "Shared secret that authenticates peers. It is never transmitted. If empty, requirepass is used; with "
          "neither, anyone who can reach the port can impersonate a node. After CONFIG SET, peers cannot reconnect "
-         "until they have the new value too."),
+         "until they have the new value too; cluster-secret-accepted avoids that."),
+    _row(RAFT, "cluster-secret-accepted", Secret(), "",
+         "A second secret that peers may prove, for a rotation without an outage: set it to the new secret "
+         "everywhere, then swap the two options, then clear it. Clearing it disconnects those that still use it."),
     _row(RAFT, "heartbeat-interval", Int(1, 60_000), "50",
          "Milliseconds between leader heartbeats. An idle leader sends fewer."),
     _row(RAFT, "election-timeout", Int(10, 600_000), "500",

@@ -88,6 +88,7 @@ class Settings:
     client_output_buffer_limit: OutputLimits
     client_query_buffer_limit: int
     cluster_secret: bytes
+    cluster_secret_accepted: bytes
     databases: int
     dir: str
     election_timeout: int

@@ -51,7 +51,9 @@ def start_gateway(
         level=level,
         factories=factories,
     )
-    node.cluster = Cluster(description.cluster_id, settings.cluster_secret, settings.requirepass)
+    node.cluster = Cluster(
+        description.cluster_id, settings.cluster_secret, settings.requirepass, settings.cluster_secret_accepted
+    )
     node.network.members.own_address = address
     node.user_service.store.state.inherited = description.passwords
     node.network.state_loss.begin()

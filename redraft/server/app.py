@@ -206,7 +206,9 @@ class App(BaseApp):
         persistence.disk = node.disk
         reclaimer = self._reclaimer = Reclaimer(node, self._disk, store, storages)
         self._process = node.process = SystemProcess(settings, images, store, persistence, empty_bytes, reclaimer.needs)
-        node.cluster = Cluster(identity.cluster_id, settings.cluster_secret, settings.requirepass)
+        node.cluster = Cluster(
+            identity.cluster_id, settings.cluster_secret, settings.requirepass, settings.cluster_secret_accepted
+        )
         node.network.members.initial_addresses = {NodeId(number): each for number, each in identity.addresses.items()}
         node.network.members.configured = members
         node.network.members.own_address = address

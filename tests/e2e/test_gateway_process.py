@@ -15,7 +15,8 @@ from redis.retry import Retry
 
 from redraft.cli.main import main
 from support.certificates import Authority
-from support.processes import Server
+from support.command_line import redraft, redraft_json
+from support.processes import Server, free_port
 from support.real_cluster import SECRET, RealCluster, eventually
 
 
@@ -91,3 +92,30 @@ def test_a_gateway_of_one_node_serves_tools_and_stops_if_the_cluster_is_replaced
 def test_conflicting_options_are_refused(options: str, error: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["server", "--check-config", "--gateway", "127.0.0.1:1", *options.split()]) == 2
     assert error in capsys.readouterr().err
+
+
+def test_tools_show_a_gateway_with_its_settings_certificate_and_secret(tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    options = authority.options(
+        "gateway", "--tls-port", str(free_port()), "--port", str(free_port()), "--http-port", "0"
+    )
+    authority.issue("gateway", expired=True)
+    with ExitStack() as stack:
+        member = start(stack, tmp_path / "member", "--cluster-secret", "old").wait_ready()
+        at = ("-a", f"127.0.0.1:{member.port}")
+        options += ["--gateway", at[1], "--cluster-secret", "old", "--on-unknown-outcome", "close"]
+        gateway = start(stack, tmp_path / "unused", *options).wait_ready()
+        address, url = f"127.0.0.1:{gateway.port}", f"http://127.0.0.1:{gateway.wait_http_port()}/"
+        eventually(lambda: f"gateway {address}: a certificate in tls-cert-file expired" in redraft("health", *at)[1])
+        assert [each["address"] for each in redraft_json("status", *at)["gateways"]] == [address]
+        with urlopen(url) as page, urlopen(url + "metrics") as metrics:
+            assert f"Gateway <small>{address}" in page.read().decode()
+            assert b'redraft_certificate_expiring{option="tls-cert-file"} 1' in metrics.read()
+        status, text = redraft("config", "get", "--diff", *at)
+        assert (status, text.split()[-5:]) == (1, ["on-unknown-outcome", "-", address, "close", "(differs)"])
+        for secret, accepted in (("old", "new"), ("new", "old")):
+            change = ("cluster-secret", secret, "cluster-secret-accepted", accepted)
+            assert redraft_json("config", "set", *change, *at)["outdated-gateways"] == [address]
+        redraft_json("config", "set", "cluster-secret-accepted", "", *at)
+        eventually(lambda: "at 127.0.0.1 failed to authenticate" in redraft("health", *at)[1])
+        assert redraft("health", "--here", "--shards", "any", "-a", address)[0] != 0

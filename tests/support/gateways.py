@@ -16,7 +16,7 @@ class GatewayWorld(World):
     """A gateway that has got its description from a member."""
 
     def __init__(self, member: World, seed: int, **settings: object) -> None:
-        _, secret, password = member.node.cluster
+        _, secret, password, _ = member.node.cluster
         self._description = read_description(describe(member.node, b"nonce"), b"nonce", secret, password)
         self._began_ns = member.clock.ns
         super().__init__(seed, cluster_secret=secret.decode(), **settings)

@@ -22,6 +22,7 @@ zones:
   lookup: false
 
 # A Secret with the keys `password` (for clients) and `cluster-secret` (for peers).
+# During a rotation it also has `cluster-secret-accepted`.
 secret: redraft
 
 storage:

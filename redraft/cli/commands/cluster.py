@@ -13,6 +13,8 @@ from functools import partial
 from socket import gethostname
 from typing import Any
 
+import msgspec
+
 from redraft.cli.commands.leaders import balance_leaders, transfer_leader
 from redraft.cli.commands.replicas import (
     differences,
@@ -64,7 +66,7 @@ from redraft.cli.common.health_check import (
 )
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.survey import peer_connector, read_overview
-from redraft.cli.common.tables import format_cell, format_table, size
+from redraft.cli.common.tables import format_cell, format_gateways, format_table, size
 from redraft.cli.common.versions import (
     is_unsupported,
     read_table,
@@ -132,6 +134,9 @@ def build_parser(name: str) -> Parser:
     )
     if name == "health":
         parser.add_argument("--here", action="store_true", help="check only the queried node")
+        parser.add_argument(
+            "--shards", choices=("all", "any"), help="with --here, the shards that a gateway must reach (default: all)"
+        )
     elif name in ("promote", "remove", "transfer-leader"):
         parser.add_argument("node", type=int, help="the node's id")
         if name == "transfer-leader":
@@ -258,6 +263,8 @@ def run(name: str, words: list[str]) -> int:
 
 def _check_options(parser: Parser, name: str, options: argparse.Namespace) -> None:
     """Reject arguments that are ambiguous or would be ignored."""
+    if name == "health" and options.shards and not options.here:
+        parser.error("--shards needs --here")
     if name == "cancel" and options.all == bool(options.moves):
         parser.error("specify either migration ids or --all")
     if name == "leave" and "," in options.node_address:
@@ -306,6 +313,7 @@ def _status(seen: HealthReport) -> dict[str, Any]:
     return here | {
         "forgotten": seen.here.get("forgotten", ""),
         "nodes": seen.nodes,
+        "gateways": msgspec.to_builtins(view.gateways),
         "health": seen.state,
         "wrong": seen.problems,
         "warnings": seen.warnings,
@@ -379,7 +387,11 @@ def _health(options: argparse.Namespace, tls: Tls | None) -> int:
         with hide_unresolved():
             node = connect_any(options.node_address, credentials_of(options), tls)
         with node:
-            seen = check_node(node) if options.here else _check_cluster(node, tls)
+            seen = (
+                check_node(node, needs_all_shards=options.shards != "any")
+                if options.here
+                else _check_cluster(node, tls)
+            )
         nodes, state, problems, line = seen.nodes, seen.state, seen.problems, seen.status_line()
         warnings, leader, view = seen.warnings, seen.leader(), seen.view
     except UserError as error:
@@ -414,6 +426,8 @@ def _print_status(answer: dict[str, Any]) -> None:
         pause = f"{answer['last-move-pause-us'] / 1000:.1f} ms"
         print(f"slot migrations: {answer['moves']} in progress; the last one paused commands for {pause}")
     _print_table(answer["nodes"])
+    for line in format_gateways(answer["gateways"]):
+        print(line)
     if answer["shard-count"] > 1:
         counts = [
             f"{len(answer[key])} {key}" + (f" ({name_shards(answer[key])})" if answer[key] else "")

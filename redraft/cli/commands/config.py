@@ -11,14 +11,20 @@ import argparse
 import json
 import os
 import sys
+from contextlib import suppress
 from enum import StrEnum
 from itertools import chain
 from typing import Any
 
+import msgspec
+
 from redraft.cli.common.client import Connector, add_node_options, credentials_of, pairs, tls_of
 from redraft.cli.common.member_connections import Member, connect_members
 from redraft.cli.common.parser import Parser
-from redraft.cli.common.tables import format_cell, format_table
+from redraft.cli.common.tables import format_cell, format_gateways, format_table
+from redraft.cluster.agreement import gateway_reports, name_reporters, not_for_gateways
+from redraft.cluster.reports import NodeReport
+from redraft.cluster.view import GatewaySummary
 from redraft.common.addresses import REDACTED, redact
 from redraft.config.file import quote
 from redraft.config.options import BY_NAME
@@ -33,6 +39,7 @@ PER_NODE = frozenset({
     "zone", "tls-cert-file", "tls-key-file", "tls-client-cert-file", "tls-client-key-file", "sentinel-port",
 })  # fmt: skip
 """Settings that identify a node or tell how it was created, and are expected to differ."""
+SECRETS = frozenset({"cluster-secret", "cluster-secret-accepted"})
 
 
 class Outcome(StrEnum):
@@ -103,36 +110,82 @@ def _read(members: list[Member], patterns: list[str]) -> dict[int, dict[str, str
     return found
 
 
+def _reports(members: list[Member]) -> list[NodeReport]:
+    """The members' reports, where their version and the user's rights allow. No other command may follow, since it
+    could get a late reply."""
+    found = []
+    for client in filter(None, (member.client for member in members)):
+        with suppress(UserError):
+            found.append(msgspec.json.decode(client("REDRAFT", "REPORT"), type=NodeReport))
+    return found
+
+
+def _gateways_by_value(name: str, gateways: list[NodeReport]) -> dict[str | None, list[str]]:
+    option, groups = BY_NAME[name], dict[str | None, list[str]]()
+    for each in gateways:
+        if each.settings is not None:
+            value = each.shown_settings.get(option.name, option.kind.show(option.default_value))
+            groups.setdefault(value, []).append(each.address)
+    return groups
+
+
+def _name_outdated_gateways(reports: list[NodeReport]) -> list[str]:
+    """Warn of the gateways that are not known to have a member's secrets, and return their addresses.
+
+    Members do not pass a secret on: it would reach everyone who has connected with the one that it replaces.
+    """
+    current = {each.key_ids for each in reports if each.key_ids}
+    outdated = [each for each in gateway_reports(reports) if each.key_ids not in current]
+    advice = "use CONFIG SET there, or restart it with the new values"
+    if known := [each for each in outdated if each.key_ids]:
+        _warn(f"{name_reporters(known)} still needs the members' secrets; {advice}")
+    if unknown := [each for each in outdated if not each.key_ids]:
+        _warn(f"{name_reporters(unknown)} did not report, and may still need the members' secrets; {advice}")
+    return [each.address for each in outdated]
+
+
 def _get(members: list[Member], options: argparse.Namespace) -> int:
     by_node = _read(members, options.patterns or ["*"])
     names = sorted({*chain.from_iterable(by_node.values())})
     if not names:
         raise UserError(f"no setting matches {' '.join(options.patterns)}", exit_code=EXIT_REFUSED)
+    reports = _reports(members)
+    gateways, compared = gateway_reports(reports), SHARED - not_for_gateways(reports)
     settings: list[dict[str, Any]] = []
     for name in names:
         groups: dict[str | None, list[int]] = {}
         for node, values in by_node.items():
             groups.setdefault(values.get(name), []).append(node)
+        at_gateways = _gateways_by_value(name, gateways) if _canonical(name) in compared else {}
+        groups |= {value: [] for value in at_gateways if value not in groups}
         is_expected = name in PER_NODE and name not in options.patterns
         if not options.diff or (len(groups) > 1 and not is_expected):
             shown = [
                 {"value": value if options.show_secrets else _mask(name, value), "nodes": nodes}
+                | ({"gateways": at_gateways.get(value, [])} if at_gateways else {})
                 for value, nodes in groups.items()
             ]
             settings.append({"name": name, "differs": len(groups) > 1, "values": shown})
+    listed = msgspec.to_builtins([*map(GatewaySummary.of, gateways)])
     if options.json:
-        print(json.dumps({"settings": settings, "nodes": list(map(_describe, members))}))
+        print(json.dumps({"settings": settings, "nodes": list(map(_describe, members)), "gateways": listed}))
     else:
         print("\n".join(_format_settings(settings, len(members))) or "no differences")
+        if listed and not (options.diff or options.patterns):
+            print("", *format_gateways(listed), sep="\n")
+    if SECRETS.intersection(names):
+        _name_outdated_gateways(reports)
     has_failed = _report_errors(members)
     return EXIT_INCOMPLETE if has_failed or (options.diff and settings) else 0
 
 
 def _format_settings(settings: list[dict[str, Any]], member_count: int) -> list[str]:
+    has_gateways = any(each["differs"] and "gateways" in each["values"][0] for each in settings)
     rows = [
         {
             "setting": setting["name"],
-            "nodes": "all" if len(group["nodes"]) == member_count else group["nodes"],
+            "nodes": "all" if len(group["nodes"]) == member_count else group["nodes"] or None,
+            **({"gateways": _gateway_cell(setting, group)} if has_gateways else {}),
             "value": ("(unsupported)" if group["value"] is None else quote(group["value"]))
             + ("  (differs)" if setting["differs"] else ""),
         }
@@ -140,6 +193,12 @@ def _format_settings(settings: list[dict[str, Any]], member_count: int) -> list[
         for group in setting["values"]
     ]
     return format_table(rows)
+
+
+def _gateway_cell(setting: dict[str, Any], group: dict[str, Any]) -> object:
+    if not group.get("gateways"):
+        return None
+    return group["gateways"] if setting["differs"] else "all"
 
 
 def _mask(name: str, value: str | None) -> str | None:
@@ -174,8 +233,14 @@ def _set(members: list[Member], options: argparse.Namespace) -> int:
         if is_applied:
             _store(targets[0], changes, is_saved=options.rewrite)
         status = EXIT_REFUSED if {*outcomes.values()} <= {Outcome.UNCHANGED, Outcome.REVERTED} else EXIT_INCOMPLETE
+    names, outdated = {_canonical(name) for name, _ in changes}, []
+    if names & {*SECRETS, "requirepass"} and {*outcomes.values()} & {Outcome.CHANGED, Outcome.SAVED}:
+        outdated = _name_outdated_gateways(_reports(targets))
+    if "cluster-secret-accepted" in names and Outcome.CHANGED in outcomes.values():
+        _warn("a restart would undo this step; save it in each node's configuration before the next one")
     if options.json:
-        print(json.dumps({"nodes": [{**_describe(member), "result": outcomes[member.id]} for member in members]}))
+        nodes = [{**_describe(member), "result": outcomes[member.id]} for member in members]
+        print(json.dumps({"nodes": nodes, "outdated-gateways": outdated}))
     else:
         rows = [{"node": member.id, "address": member.address, "result": outcomes[member.id]} for member in members]
         print("\n".join(format_table(rows)))

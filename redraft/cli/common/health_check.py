@@ -6,9 +6,10 @@ It adds to the cluster view (`survey`) what each node says about its own disk, c
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
-from redraft.cli.common.client import NodeClient, pairs
+from redraft.cli.common.client import NodeClient, RefusedError, pairs
 from redraft.cli.common.survey import Connect, Probe, Survey, best_view, read_report, survey
 from redraft.cli.common.versions import Row, read_shards
 from redraft.cluster.capacity import describe_tolerance
@@ -61,7 +62,7 @@ class HealthReport(NamedTuple):
         if self.problems:
             return f"{self.state}: {'; '.join(self.problems)}"
         if not self.nodes:
-            return f"{self.state}: the gateway reaches all leaders"
+            return f"{self.state}: the gateway reaches {'some' if self.here.get('gateway-problem') else 'all'} leaders"
         if self.view is None:
             return f"{self.state}: node {self.nodes[0]['id']} answers"
         shards = self.view.shards
@@ -138,18 +139,24 @@ def _warnings(statuses: list[Row]) -> list[str]:
     return lost + repaired + undecided
 
 
-def check_node(node: NodeClient) -> HealthReport:
+def check_node(node: NodeClient, *, needs_all_shards: bool = True) -> HealthReport:
     """Check a single node, using no command that it would forward. It can be healthy without its peers or a leader."""
     here = pairs(node("REDRAFT", "STATUS"))
     if (problem := here.get("gateway-problem")) is not None:  # a gateway is of no use without the leaders
-        return HealthReport(here, [], NO_LEADER if problem else HEALTHY, [problem] if problem else [])
-    member = next((each for each in read_report(node, here).members if each.id == here["node-id"]), None)
+        warnings = []
+        with suppress(RefusedError):  # a probe's user may have no other rights
+            warnings = read_report(node, here).warnings
+        if problem and (needs_all_shards or here.get("gateway-outage", problem)):
+            return HealthReport(here, [], NO_LEADER, [problem], warnings=warnings)
+        return HealthReport(here, [], HEALTHY, [], warnings=([problem] if problem else []) + warnings)
+    report = read_report(node, here)
+    member = next((each for each in report.members if each.id == here["node-id"]), None)
     if member is None:
         problem = f"node {here['node-id']} is not a member: it is still joining, or was removed"
         return HealthReport(here, [], DEGRADED, [problem])
     problems = _node_problems(member, Probe(here), has_leader=False)
     state = DEGRADED if problems else HEALTHY
-    warnings = [*_external_problems(member, here), *_warnings([here])]
+    warnings = [*_external_problems(member, here), *_warnings([here]), *report.warnings]
     return HealthReport(here, [_row(member, Probe(here))], state, problems, warnings=warnings)
 
 

@@ -39,3 +39,10 @@ def size(count: int) -> str:
         if count >= unit:
             return f"{count / unit:.1f} {name}"
     return f"{count} B"
+
+
+def format_gateways(gateways: list[dict[str, Any]]) -> list[str]:
+    """The table of gateways, given the fields of each `GatewaySummary`."""
+    return format_table(
+        [{"gateway": each["address"], "version": each["version"], "clients": each["clients"]} for each in gateways]
+    )

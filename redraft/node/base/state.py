@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import takewhile
 from random import Random
@@ -14,6 +14,7 @@ from typing import Generic, NamedTuple, TypeVar
 from redraft.cluster.metadata_group import MetadataGroup
 from redraft.commands.access_recorder import TouchExemptions
 from redraft.commands.table import CommandTable
+from redraft.common.certificate_dates import Validity
 from redraft.common.clock import Clock
 from redraft.common.log_throttle import LogThrottle
 from redraft.config.settings import Settings
@@ -65,6 +66,8 @@ class NodeState(Generic[S_co]):
         self.cluster = Cluster("", b"")
         self.users = UserDirectory(settings)
         self.log_throttle = LogThrottle(clock.monotonic_ns)
+        self.certificates: Callable[[], dict[str, list[Validity]]] = dict
+        """Returns the certificates in use, by the option that names them."""
         self.process: ProcessInfo = NoProcess()
         """Information about the process; set by the server."""
         self.started_ns = clock.monotonic_ns()

@@ -22,12 +22,13 @@ from redraft.node.node import SessionContext
 from redraft.node.replica.flush.storage import ImageDigest
 from redraft.node.sessions.blocked import Blocked, WaitKind
 from redraft.node.sessions.session import NO_REPLY
-from redraft.node.status.cluster_view import gather_view, node_report, visible_keys
+from redraft.node.status.cluster_view import gather_report, gather_view, visible_keys
 from redraft.node.status.members import member_statuses
 from redraft.node.status.raft_summary import raft_summary
-from redraft.node.status.readiness import reaches_leader, why_not_ready
+from redraft.node.status.readiness import reaches_leader, why_gateway_serves_nothing, why_not_ready
 from redraft.node.status.transactions import oldest_undecided_ms
 from redraft.node.transport.handshake import join_proof
+from redraft.node.users.node_logins import NODE_USER
 from redraft.resp.reply import OK, Map
 
 T = TypeVar("T")
@@ -53,7 +54,12 @@ def join(context: SessionContext, argv: list[bytes]) -> Any:
     except ValueError as error:
         raise CommandError(f"ERR {error}") from None
     node.user_service.guard.check_peer()
-    if not hmac.compare_digest(argv[4], join_proof(node.cluster.secret, address, incarnation)):
+    secrets = [node.cluster.secret]
+    if node.cluster.accepted:
+        secrets.append(node.cluster.accepted)
+        if context.session.user == NODE_USER.name:  # a node whose key is its requirepass proves it only by the login
+            secrets.append(b"")
+    if not any(hmac.compare_digest(argv[4], join_proof(each, address, incarnation)) for each in secrets):
         raise CommandError("ERR the joining node has the wrong cluster secret")
     level = FIRST
     if len(argv) > 5:
@@ -228,7 +234,7 @@ def overview(context: SessionContext, argv: list[bytes]) -> Any:
     summary="Internal: return this node's contribution to the cluster view", traits="while_unconfirmed",
 )  # fmt: skip
 def report(context: SessionContext, argv: list[bytes]) -> Any:
-    return msgspec.json.encode(node_report(context.node))
+    return reply_later(context, partial(gather_report, context.node), msgspec.json.encode)
 
 
 def reply_later(
@@ -366,5 +372,6 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"disk-full", int(node.disk.is_full)),
             (b"out-of-memory", int(node.is_memory_full)),
             *([(b"gateway-problem", why_not_ready(node).encode())] if node.is_gateway else []),
+            *([(b"gateway-outage", why_gateway_serves_nothing(node).encode())] if node.is_gateway else []),
         ]
     )

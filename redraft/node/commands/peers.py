@@ -50,6 +50,8 @@ def proof(context: SessionContext, argv: list[bytes]) -> Any:
     node.user_service.guard.check_peer(REFUSED)
     incarnation = argv[2].decode("latin-1")
     if hello is None or not verify_proof(node.cluster, b"dials", incarnation, hello, hello.introduction, argv[3]):
+        if hello is not None:
+            node.user_service.logins.note_failure(session, hello.sender)
         node.log_throttle.warning(log, session.host, "rejected peer at %s: wrong cluster secret", session.address)
         raise CommandError(f"{REFUSED}wrong cluster secret (check cluster-secret, or requirepass if that is unset)")
     return node.network.fencing.on_proof(session, hello, incarnation, argv[4], argv[5].decode("latin-1"))

@@ -5,9 +5,6 @@ The reply has a proof of the peer key over the gateway's nonce and the descripti
 
 from __future__ import annotations
 
-import hashlib
-import hmac
-
 import msgspec
 
 from redraft.ids import Index, NodeId
@@ -48,21 +45,22 @@ def describe(node: NodeState[ShardState], nonce: bytes) -> list[bytes]:
         table.settings.values,
     )
     body = msgspec.msgpack.encode(description)
-    return [body, _proof(node.cluster, nonce, body)]
+    return [body, node.cluster.sign(_statement(nonce, body))]
 
 
-def read_description(reply: object, nonce: bytes, secret: bytes, password: bytes) -> ClusterDescription:
+def read_description(
+    reply: object, nonce: bytes, secret: bytes, password: bytes, accepted: bytes = b""
+) -> ClusterDescription:
     """Verify and decode the result of `describe`. Raises HandshakeError."""
     try:
         body, proof = msgspec.convert(reply, tuple[bytes, bytes])
         description = msgspec.msgpack.decode(body, type=ClusterDescription)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise HandshakeError("unexpected reply to REDRAFT GATEWAY") from error
-    if not hmac.compare_digest(proof, _proof(Cluster(description.cluster_id, secret, password), nonce, body)):
+    if not Cluster(description.cluster_id, secret, password, accepted).verify(_statement(nonce, body), proof):
         raise HandshakeError(WRONG_KEY)
     return description
 
 
-def _proof(cluster: Cluster, nonce: bytes, body: bytes) -> bytes:
-    text = b" ".join([b"describes", nonce.hex().encode(), body])
-    return hmac.new(cluster.key(introduced=True), text, hashlib.sha256).hexdigest().encode()
+def _statement(nonce: bytes, body: bytes) -> bytes:
+    return b" ".join([b"describes", nonce.hex().encode(), body])

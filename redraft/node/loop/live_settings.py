@@ -31,6 +31,7 @@ def follow_settings(node: NodeServices[ShardContext], quiescence: Quiescence) ->
     settings.on_change("active-expire", quiescence.on_active_expire_changed)
     settings.on_change("requirepass", partial(_apply_password, node))
     settings.on_change("cluster-secret", partial(_apply_secret, node))
+    settings.on_change("cluster-secret-accepted", partial(_apply_accepted_secret, node))
     settings.on_change("redirect", partial(_check_redirect, node))
     recorder.refresh_slow_threshold()
 
@@ -52,5 +53,9 @@ def _apply_password(node: NodeServices[ShardContext]) -> None:
 def _apply_secret(node: NodeServices[ShardContext]) -> None:
     """Apply `cluster-secret` to new peer links; open links stay connected."""
     node.cluster = node.cluster._replace(secret=node.settings.cluster_secret)
-    if not node.config.raft.is_alone:
+    if not (node.config.raft.is_alone or node.settings.cluster_secret_accepted):
         log.warning("cluster-secret changed; set it on all nodes, or peers cannot reconnect")
+
+
+def _apply_accepted_secret(node: NodeServices[ShardContext]) -> None:
+    node.cluster = node.cluster._replace(accepted=node.settings.cluster_secret_accepted)

@@ -212,6 +212,10 @@ class InboundLinks:
         """Return the monotonic time at which each inbound link was opened."""
         return {peer: session.details.connected_ms for peer, session in self._sessions.items()}
 
+    def host_of(self, peer: NodeId) -> str:
+        """Return the host from which a peer's link comes; empty if there is none."""
+        return self._sessions[peer].host.strip("[]") if peer in self._sessions else ""
+
     def link_of(self, peer: NodeId) -> IncomingLink | None:
         """Return a peer's inbound link, if any."""
         return self._links.get(peer)

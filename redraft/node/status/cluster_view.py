@@ -7,6 +7,7 @@ queries, the view rests on this node's report alone.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from types import NoneType
 
 from msgspec import structs
@@ -15,8 +16,10 @@ from redraft import __version__
 from redraft.cluster.reports import NodeReport, NodeUsage, ReplicaReport, ShardReport
 from redraft.cluster.view import ClusterView
 from redraft.cluster.view_assembly import assemble_view
+from redraft.common.addresses import is_loopback, is_wildcard, join_address, split_address
+from redraft.common.certificate_dates import expiry_warnings
 from redraft.common.request_latency import LatencySummary
-from redraft.ids import NodeId
+from redraft.ids import NodeId, is_gateway
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.node import Node
 from redraft.node.shards.context import ShardContext
@@ -27,34 +30,57 @@ from redraft.node.transport.queries import QueryKind
 
 REPORT = QueryKind("report", NoneType, NodeReport)
 LATENCY = QueryKind("request-latency", NoneType, dict[str, LatencySummary])
+"""What older members ask a gateway instead of its report."""
 GATEWAY_TIMEOUT_MS = 200
 """A vanished gateway must not hold up the view for long."""
 
 
 def serve_reports(node: Node) -> None:
     """Answer requests for this node's report from now on."""
-    node.network.queries.serve(REPORT, lambda sender, question: node_report(node))
+    node.network.queries.serve_later(REPORT, partial(_answer, node))
     node.network.queries.serve(LATENCY, lambda sender, question: node.stats.requests.recent())
+
+
+def _answer(node: Node, sender: NodeId, question: None, respond: Callable[[NodeReport], None]) -> None:
+    if is_gateway(sender):  # it has no links to the other gateways
+        gather_report(node, respond)
+    else:
+        respond(_process_report(node) if node.is_gateway else node_report(node))
+
+
+def gather_report(node: Node, on_done: Callable[[NodeReport], object]) -> None:
+    """Pass this node's report to `on_done`, with those of its gateways."""
+
+    def on_reports(reports: dict[NodeId, NodeReport]) -> None:
+        gateways = [
+            _located(reports.get(each, NodeReport(each, [], {})), node.network.inbound.host_of(each))
+            for each in node.peers.gateways()
+        ]
+        on_done(structs.replace(node_report(node), gateways=gateways))
+
+    node.network.queries.ask(REPORT, None, node.peers.gateways(), on_reports, timeout_ms=GATEWAY_TIMEOUT_MS)
+
+
+def _located(report: NodeReport, link_host: str) -> NodeReport:
+    """Name a gateway by the host of its link if its own address, like that of every sidecar, does not identify it."""
+    try:
+        host, port = split_address(report.address)
+    except ValueError:
+        return structs.replace(report, address=link_host)
+    is_anonymous = is_wildcard(report.address) or (is_loopback(host) and not is_loopback(link_host))
+    return structs.replace(report, address=join_address(link_host, port)) if is_anonymous else report
 
 
 def gather_view(node: Node, on_done: Callable[[ClusterView], object]) -> None:
     """Pass the cluster view to `on_done`: within the query timeouts, or at once if there is no peer to wait for."""
 
-    def on_reports(reports: dict[NodeId, NodeReport]) -> None:
-        reports[node.id] = node_report(node)
+    def finish(of_peers: dict[NodeId, NodeReport], own: NodeReport) -> None:
+        reports = {**of_peers, node.id: own}
         reached = {each for report in reports.values() for each in report.reachable()}
-        view = assemble_view(node.id, reports, reached)
-        node.network.queries.ask(
-            LATENCY,
-            None,
-            [node.id] if node.is_gateway else node.peers.gateways(),
-            lambda latency: on_done(structs.replace(view, gateway_latency=latency)),
-            timeout_ms=GATEWAY_TIMEOUT_MS,
-        )
+        on_done(assemble_view(node.id, reports, reached))
 
-    node.network.queries.ask(
-        REPORT, None, filter(node.network.members.is_reachable, node.peers.linked_to()), on_reports
-    )
+    peers = filter(node.network.members.is_reachable, node.peers.linked_to())
+    node.network.queries.ask(REPORT, None, peers, lambda reports: gather_report(node, partial(finish, reports)))
 
 
 def node_report(node: Node) -> NodeReport:
@@ -66,21 +92,47 @@ def node_report(node: Node) -> NodeReport:
         placement = table.shards[group].replicas if group in table.shards else raft.conf.voters
         replica = _replica_report(node, shard_ctx) if raft.conf.has(node.id) or raft.leader is not None else None
         shards[group] = ShardReport(tuple(slots[shard_ctx.shard_index]), placement, raft.leader_id, raft.term, replica)
+    zones = {member: record.zone for member, record in table.nodes.items() if record.zone}
+    return structs.replace(
+        _process_report(node),
+        members=member_statuses(node),
+        shards=shards,
+        replication_factor=table.replication_factor,
+        restorable_until_ms=process.archive_until_ms(),
+        problems=[*_problems(node)],
+        zones=zones,
+    )
+
+
+def _process_report(node: Node) -> NodeReport:
+    """The part of a report that concerns neither members nor shards."""
+    process, shared = node.process, node.settings.shared_values()
     usage = NodeUsage(
         version=__version__,
         commands_per_second=node.stats.counters.operations.per_second,
-        connections=len(node.registry.clients),
+        connections=len(node.registry.clients) - (len(node.network.inbound.linked_from()) if node.is_gateway else 0),
         rss_bytes=process.rss_bytes(),
         disk_free_percent=int(process.disk_free_percent()),
         shared_port=node.settings.shared_port,
         latency=node.stats.requests.recent(),
     )
-    zones = {member: record.zone for member, record in table.nodes.items() if record.zone}
-    members, problems = member_statuses(node), [*_problems(node)]
     return NodeReport(
-        node.id, members, shards, table.replication_factor, usage, process.archive_until_ms(), problems, zones,
-        node.settings.shared_values(),
-    )  # fmt: skip
+        node.id,
+        [],
+        {},
+        usage=usage,
+        settings=shared,
+        warnings=[*_warnings(node)],
+        key_ids=node.cluster.key_ids(),
+        address=node.network.members.own_address if node.is_gateway else "",
+        shown_settings=dict(node.settings.get(map(str.encode, shared))) if node.is_gateway else {},
+    )
+
+
+def _warnings(node: Node) -> Iterator[str]:
+    yield from expiry_warnings(node.certificates(), node.clock.now_ms() / 1000)
+    if hosts := ", ".join(node.user_service.logins.failed_hosts(node.network.inbound.linked_from())):
+        yield f"a node or gateway at {hosts} failed to authenticate in the last minute: check its cluster-secret"
 
 
 def visible_keys(keyspace: Keyspace) -> int:

@@ -172,6 +172,15 @@ def _nodes_slow(node: Node) -> Samples:
     return [((str(each), cause), causes.get(each) == cause) for each in nodes for cause in SLOW_CAUSES]
 
 
+def _certificate_expiries(node: Node) -> Samples:
+    return [((name,), min(each.not_after for each in periods)) for name, periods in node.certificates().items()]
+
+
+def _certificates_expiring(node: Node) -> Samples:
+    now = node.clock.now_ms() / 1000
+    return [((name,), any(each.is_expiring(now) for each in periods)) for name, periods in node.certificates().items()]
+
+
 def _last_pause_seconds(node: Node) -> float:
     return node.config.metadata.last_pause_us() / 1e6
 
@@ -251,6 +260,16 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
         lambda node: node.process.disk_free_percent() / 100),
     _scalar("redraft_disk_full", GAUGE, "1 if this node has no disk space for writes that add data.",
         lambda node: node.disk.is_full),
+    (
+        Metric("redraft_certificate_expiry_timestamp_seconds", GAUGE,
+            "Unix time at which the first of the certificates loaded from a TLS option expires.", ("option",)),
+        _certificate_expiries,
+    ),
+    (
+        Metric("redraft_certificate_expiring", GAUGE,
+            "1 if a loaded certificate has less than 30 days and less than a fifth of its lifetime left.", ("option",)),
+        _certificates_expiring,
+    ),
     _scalar("redraft_archive_failing", GAUGE, "1 if log archiving (archive-log) is failing on this node.",
         lambda node: bool(node.process.archive_error())),
     _scalar("redraft_archive_restorable_until_seconds", GAUGE,

@@ -40,6 +40,8 @@ class PartialReadiness:
 
     def probe(self) -> str:
         """Return the reason why the node should get no clients, or an empty string."""
+        if self._node.is_gateway:
+            return why_gateway_serves_nothing(self._node)
         reason = why_not_ready(self._node, ignore_leaderless=not self._needs_all_shards and self._serves_some())
         self._needs_all_shards &= bool(reason)
         return reason
@@ -49,6 +51,11 @@ class PartialReadiness:
         node, members = self._node, self._node.config.metadata.nodes
         reached = sum(map(node.network.members.is_reachable, members))
         return 2 * reached >= len(members) and any(reaches_leader(node, each) for each in node.listed_shards())
+
+
+def why_gateway_serves_nothing(node: Node) -> str:
+    """Like `why_not_ready`, but one shard suffices. A gateway has no replicas that an update would have to wait for."""
+    return why_not_ready(node, ignore_leaderless=any(reaches_leader(node, each) for each in node.listed_shards()))
 
 
 def why_not_ready(node: Node, *, ignore_leaderless: bool = False) -> str:

@@ -19,7 +19,7 @@ that all nodes support it.
 
 If `cluster-secret` is unset, `requirepass` serves as the secret; otherwise anyone could bypass the password by
 connecting as a node. Passwords are weak keys, and anyone who knows the cluster id can obtain a proof, so the password
-is stretched to slow down guessing.
+is stretched to slow down guessing. During a rotation, both sides also accept proofs of `cluster-secret-accepted`.
 
 The protocol version changes only for incompatible changes, and nodes with different versions reject each other.
 Additions that can be ignored or gated by a feature level (`levels`) do not change it.
@@ -89,16 +89,21 @@ def decode_introduction(introduction_bytes: bytes | None) -> Introduction:
 
 def proof(cluster: Cluster, role: bytes, incarnation: str, hello: Hello, introduction_bytes: bytes | None) -> bytes:
     """A proof that a node with this incarnation and introduction knows the secret. `role` is b"dials" or b"answers"."""
+    text = _statement(cluster, role, incarnation, hello, introduction_bytes)
+    return cluster.sign(text, introduced=introduction_bytes is not None)
+
+
+def _statement(
+    cluster: Cluster, role: bytes, incarnation: str, hello: Hello, introduction_bytes: bytes | None
+) -> bytes:
     names = [role, cluster.id.encode(), b"%d" % hello.sender, b"%d" % hello.to, incarnation.encode()]
-    text = b" ".join(
+    return b" ".join(
         [
             *names,
             hello.nonces.hex().encode(),
             *([] if introduction_bytes is None else [introduction_bytes.hex().encode()]),
         ]
     )
-    key = cluster.key(introduced=introduction_bytes is not None)
-    return hmac.new(key, text, hashlib.sha256).hexdigest().encode()
 
 
 class Responder(NamedTuple):
@@ -146,8 +151,8 @@ def verify_proof(
     cluster: Cluster, role: bytes, incarnation: str, hello: Hello, introduction_bytes: bytes | None, given: object
 ) -> bool:
     """Verify a proof in constant time."""
-    expected = proof(cluster, role, incarnation, hello, introduction_bytes)
-    return isinstance(given, bytes) and hmac.compare_digest(expected, given)
+    text = _statement(cluster, role, incarnation, hello, introduction_bytes)
+    return cluster.verify(text, given, introduced=introduction_bytes is not None)
 
 
 def join_proof(secret: bytes, address: str, incarnation: str) -> bytes:

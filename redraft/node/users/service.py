@@ -19,6 +19,7 @@ from redraft.node.users.peer_guard import PeerGuard
 from redraft.node.users.peer_passwords import PeerPasswords
 from redraft.node.users.replica import UserReplica
 from redraft.node.users.requests import UserRequests
+from redraft.node.users.revocation import Revocation
 
 log = logging.getLogger("redraft.cluster")
 
@@ -33,6 +34,7 @@ class UserService:
         self._definitions = definitions = UserDefinitions(node.settings, TABLE, node.config.users, self.store)
         self.guard = PeerGuard(node)
         self.logins = NodeLogins(node)
+        self._revocation = Revocation(node, self.logins)
         self.replica = UserReplica(node, definitions)
         self._editor = UserEditor(node, definitions, self.replica)
         self.requests = UserRequests(node, self.replica, self._editor, self.guard)

@@ -134,6 +134,8 @@ class Reactor:
         self._counters = node.stats.counters
         self._ticker = node.timing.ticker
         self.certificates = certificates
+        if certificates is not None:
+            node.certificates = certificates.validities
         self._persistence = persistence
         self._epoll = select.epoll()
         self._connections: dict[int, Connection] = {}

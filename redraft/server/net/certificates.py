@@ -13,9 +13,12 @@ from __future__ import annotations
 import logging
 import os
 import ssl
+from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from redraft.common.certificate_dates import Validity, read_validities
 from redraft.config.scalar_types import OptionError
 from redraft.config.settings import Settings
 from redraft.errors import UserError, reason_of
@@ -47,6 +50,7 @@ class Contexts(NamedTuple):
     server: ssl.SSLContext
     peer: ssl.SSLContext | None
     """For dialing peers; None without `tls-cluster`."""
+    validities: dict[str, list[Validity]]
 
 
 class Certificates:
@@ -70,6 +74,10 @@ class Certificates:
         """The TLS context for dialing peers; None without `tls-cluster`."""
         return self._contexts and self._contexts.peer
 
+    def validities(self) -> dict[str, list[Validity]]:
+        """The certificates as they were last loaded, by the option that names them."""
+        return {} if self._contexts is None else self._contexts.validities
+
     def _reload(self) -> None:
         """Reload after CONFIG SET, even if the value is unchanged. On failure, keep the old contexts and raise
         OptionError."""
@@ -89,7 +97,30 @@ def _read(settings: Settings) -> Contexts | None:
     has_others = bool(settings.initial_cluster or settings.join or settings.rejoin)
     if settings.tls_port and not settings.port and not settings.tls_cluster and has_others:
         raise UserError("with port 0, peers can only connect over TLS: set tls-cluster to yes on all nodes")
-    return Contexts(_server(settings), peer_context(settings) if settings.tls_cluster else None)
+    return Contexts(_server(settings), peer_context(settings) if settings.tls_cluster else None, _validities(settings))
+
+
+def _validities(settings: Settings) -> dict[str, list[Validity]]:
+    chains = ["tls-cert-file", *(["tls-client-cert-file"] if settings.tls_cluster else [])]
+    found = {name: [period for _, period in _read_files([_text(settings, name)])] for name in chains}
+    if settings.tls_cluster or settings.tls_auth_clients != "no":
+        found["tls-ca-cert-file"] = _authorities([settings.tls_ca_cert_file])
+        if settings.tls_ca_cert_dir:  # OpenSSL reads only the names that `openssl rehash` creates
+            found["tls-ca-cert-dir"] = _authorities(Path(settings.tls_ca_cert_dir).glob("[0-9a-f]" * 8 + ".[0-9]*"))
+    return {name: periods for name, periods in found.items() if periods}
+
+
+def _authorities(paths: Iterable[str | Path]) -> list[Validity]:
+    """Read CA certificates. A renewed one supersedes the others with its subject."""
+    return [*dict(sorted(_read_files(paths), key=lambda each: each[1].not_after)).values()]
+
+
+def _read_files(paths: Iterable[str | Path]) -> list[tuple[bytes, Validity]]:
+    found = []
+    for path in [each for each in paths if each]:
+        with suppress(OSError):  # such as a dangling link, which OpenSSL skips too
+            found += read_validities(Path(path).read_bytes())
+    return found
 
 
 def _server(settings: Settings) -> ssl.SSLContext:

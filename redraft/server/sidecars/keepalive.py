@@ -45,7 +45,7 @@ def keepalive_config(node: Node) -> KeepaliveConfig:
     return KeepaliveConfig(
         caller.id, caller.cluster.id, caller.cluster.secret, caller.cluster.password, caller.incarnation,
         caller.introduction, caller.address, caller.may_have_legacy_peers, node.network.members.peer_addresses(),
-        peer_options(settings) if settings.tls_cluster else {}, node.network.routes.relayed(),
+        peer_options(settings) if settings.tls_cluster else {}, node.network.routes.relayed(), caller.cluster.accepted,
     )  # fmt: skip
 
 

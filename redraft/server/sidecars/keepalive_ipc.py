@@ -33,11 +33,12 @@ class KeepaliveConfig(msgspec.Struct, frozen=True):
     """The result of `certificates.peer_options`; empty without TLS."""
     relays: dict[NodeId, NodeId] = {}
     """The relay of each peer whose direct link is broken."""
+    accepted_secret: bytes = b""
 
     @property
     def cluster(self) -> Cluster:
         """The cluster's id and secrets, for the peer handshake."""
-        return Cluster(self.cluster_id, self.secret, self.password)
+        return Cluster(self.cluster_id, self.secret, self.password, self.accepted_secret)
 
     def refusal(self, peer: NodeId, incarnation: str, run_id: str) -> str:
         """Reject no peer: any node that knows the secret may receive keepalives."""

@@ -72,9 +72,9 @@ async def wait_for_invitation(
 class _Login:
     """A connection's user, among those of the configuration. A failed attempt changes nothing."""
 
-    def __init__(self, users: UserDirectory, key: bytes) -> None:
+    def __init__(self, users: UserDirectory, *keys: bytes) -> None:
         self._users = users
-        self._key = key
+        self._keys = keys
         self._nonce = b""
         self.user = None if users.requires_auth else users.default
 
@@ -86,7 +86,7 @@ class _Login:
             return self._nonce
         if tuple(words[:-1]) == LOGIN:
             nonce, self._nonce = self._nonce, b""
-            if not is_valid_login(self._key, nonce, argv[-1]):
+            if not any(is_valid_login(key, nonce, argv[-1]) for key in self._keys):
                 return CommandError(errors.WRONG_PASS)
             self.user = NODE_USER
             return OK
@@ -142,7 +142,7 @@ class _StubServer:
 
     async def _answer(self, stream: Stream, *, is_shared: bool) -> None:
         parser = RequestParser(Limits(max_bulk_bytes=1 << 20, query_buffer_limit=1 << 21))
-        login, protocol = _Login(self._users, self._settings.peer_key), 2
+        login, protocol = _Login(self._users, self._settings.peer_key, self._settings.cluster_secret_accepted), 2
         while data := await stream.receive_some():
             for argv in parser.feed(data):
                 if (reply := login.handle(argv)) is not None:

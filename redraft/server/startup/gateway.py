@@ -94,7 +94,7 @@ async def _ask_seed(settings: Settings, address: str, context: ssl.SSLContext | 
         async with await connect(address, context) as stream:
             await log_in(stream, *keys)
             reply = await ask(stream, b"REDRAFT", b"GATEWAY", nonce, b"%d" % NEWEST)
-    return Seed(address, stream.is_local, read_description(reply, nonce, *keys))
+    return Seed(address, stream.is_local, read_description(reply, nonce, *keys, settings.cluster_secret_accepted))
 
 
 def _explain(error: HandshakeError, *, has_tls: bool) -> str:

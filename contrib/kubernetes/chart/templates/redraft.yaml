@@ -193,6 +193,9 @@ spec:
               if [ -z "$ZONE" ] && [ -n "$MACHINE" ]; then
                 ZONE=$(redraft zone "$MACHINE" --label {{ quote $zoneLabel }}) || echo "starting without a zone" >&2
               fi
+              if [ -n "${ACCEPTED_SECRET:-}" ]; then
+                set -- --cluster-secret-accepted "$ACCEPTED_SECRET" "$@"
+              fi
               exec redraft server --dir /data --bind ${BIND:-* -::*} --http-port 8080 --rejoin "$CLUSTER:6379" \
                 --announce-address "$HOSTNAME.$CLUSTER-nodes:6379" --require-bootstrap yes --enable-debug-command no \
                 --requirepass "$PASSWORD" --cluster-secret "$CLUSTER_SECRET" --zone "$ZONE" "$@"
@@ -215,6 +218,8 @@ spec:
               valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: password}}
             - name: CLUSTER_SECRET
               valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: cluster-secret}}
+            - name: ACCEPTED_SECRET
+              valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: cluster-secret-accepted, optional: true}}
             {{- range .Values.env }}
             {{- if and (hasKey . "value") (not (kindIs "string" .value)) }}
             - {{ toJson (dict "name" .name "value" (ternary "" (toJson .value) (kindIs "invalid" .value))) }}
