@@ -7,8 +7,10 @@ from itertools import pairwise, permutations
 import pytest
 
 from redraft.cluster.view import ClusterView
+from redraft.ids import NO_NODE
 from redraft.node.base.credentials import Cluster
 from redraft.node.status.cluster_view import gather_view
+from redraft.node.status.readiness import PartialReadiness, why_not_ready
 from redraft.node.transport.handshake import HandshakeError
 from redraft.node.transport.login import LOGIN, login_proof
 from support.fleet import say
@@ -102,3 +104,11 @@ def test_members_and_gateways_list_all_gateways_and_their_differences(fleet: Gat
         assert warning.endswith("close at gateway 10.0.0.99:6379")
     fleet.stalled.add((second, 2))
     assert [each.id for each in view_at(fleet, fleet[2]).gateways if each.version is None] == [second.id]
+
+
+def test_one_shard_suffices_for_the_first_partial_probe(fleet: GatewayFleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = fleet.add_gateway().node
+    for shard_ctx in node.shards:
+        monkeypatch.setattr(shard_ctx.redirect, "reachable_leader", lambda: NO_NODE)
+        assert why_not_ready(node)
+        assert bool(PartialReadiness(node).probe()) == (shard_ctx is node.shards[-1])
