@@ -17,10 +17,10 @@ from support.real_cluster import eventually
 CANNOT = ("server", "--no-such-option", "1")
 
 
-def facts(server: Server) -> tuple[Counter[str], list[str]]:
-    """Return a process's open descriptors and signal dispositions."""
+def facts(server: Server, *missing: str) -> tuple[Counter[str], list[str]]:
+    """Return a process's open descriptors, plus the `missing` ones, and its signal dispositions."""
     process = Path(f"/proc/{server.process.pid}")
-    names = []
+    names = [*missing]
     for each in (process / "fd").iterdir():
         with suppress(FileNotFoundError):  # closed meanwhile
             names.append(os.readlink(each).partition(":[")[0])
@@ -33,7 +33,7 @@ def test_a_fork_has_the_descriptors_and_signals_of_a_real_start(tmp_path: Path) 
     servers = [Server(tmp_path / "forked"), Server(tmp_path / "real", env={})]
     try:
         forked, real = (server.wait_ready() for server in servers)
-        eventually(lambda: facts(forked) == facts(real))
+        eventually(lambda: facts(forked, "pipe") == facts(real))  # the fork server replaces the launcher's pipe
         assert [server.stop() for server in servers] == [0, 0]
     finally:
         for server in servers:

@@ -13,7 +13,7 @@ from contextlib import ExitStack, suppress
 
 from chaos.members import Members
 from chaos.nodes import Nodes
-from chaos.shards import wait_until
+from redraft.testing import wait_until
 
 END_SECONDS = 25.0
 """Timeout for a fenced node to exit."""

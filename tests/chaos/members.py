@@ -7,11 +7,10 @@ Violations are collected in `findings`.
 from __future__ import annotations
 
 import random
-import time
-from collections.abc import Callable
 from typing import Any
 
 from chaos.nodes import Nodes
+from redraft.testing import wait_until
 from support.processes import ReplyError
 
 CHANGE_SECONDS = 12.0
@@ -19,7 +18,6 @@ CHANGE_SECONDS = 12.0
 SETTLE_SECONDS = 40.0
 NOT_DONE = ("ERR ", "CLUSTERDOWN ", "LOADING ")
 """Error prefixes that guarantee that nothing changed."""
-LOOK_SECONDS = 0.1
 
 
 class Members:
@@ -82,7 +80,7 @@ class Members:
         self._nodes.start(node)
         self._nodes.ids = [*self._nodes.ids, node]
         if wait:
-            self._wait(f"node {node} does not become a voter", lambda: self._votes(node))
+            wait_until(lambda: self._votes(node), f"node {node} does not become a voter", SETTLE_SECONDS)
         return node
 
     def _votes(self, node: int) -> bool:
@@ -98,23 +96,18 @@ class Members:
                 reported.append(table)
             return bool(reported)
 
-        self._wait("no leader names the members", is_reported)
+        wait_until(is_reported, "no leader names the members", SETTLE_SECONDS)
         return self._nodes.id_of(node) in reported[0]
-
-    def _wait(self, what: str, is_so: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + SETTLE_SECONDS
-        while not is_so():
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"{what} within {SETTLE_SECONDS} s")
-            time.sleep(LOOK_SECONDS)
 
     def reconcile(self) -> None:
         """Restore the cluster's size. All nodes must be up and connected. Raises TimeoutError."""
         if not self.changed:
             return
-        self._wait("changes do not come to an end", self._rests)
-        self._wait("a new node is not taken in", lambda: None not in map(self._nodes.id_of, self._nodes.ids))
-        self._wait("changes do not come to an end", self._rests)
+        wait_until(self._rests, "changes do not come to an end", SETTLE_SECONDS)
+        wait_until(
+            lambda: None not in map(self._nodes.id_of, self._nodes.ids), "a new node is not taken in", SETTLE_SECONDS
+        )
+        wait_until(self._rests, "changes do not come to an end", SETTLE_SECONDS)
         for node in list(self._nodes.ids):
             if not self._is_member(node):
                 self._see_off(node)

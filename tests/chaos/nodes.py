@@ -12,18 +12,17 @@ import shutil
 import signal
 import struct
 import subprocess
-import sys
-import time
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import hiredis
 
 from chaos.network import Network
-from chaos.shards import Shards, wait_until
+from chaos.shards import Shards
 from redraft.levels import NEWEST
+from redraft.testing import wait_until
+from redraft.testing.launcher import REDRAFT, LoggedProcess
 from support.processes import Connection
 from support.shims import build_shim
 
@@ -59,7 +58,7 @@ class Nodes:
         self.own_arguments: Callable[[], list[str]] = list
         """Returns extra arguments for each node start."""
         self.paused: set[int] = set()
-        self._processes: dict[int, subprocess.Popen[bytes]] = {}
+        self._processes: dict[int, LoggedProcess] = {}
         self._shims = [library for name in SHIMS if (library := build_shim(name, directory))]
         self.places = {node: network.place(node) for node in self.ids}
         self._members = ",".join(f"{node}={host}:{port}" for node, (host, port) in self.places.items())
@@ -70,7 +69,7 @@ class Nodes:
         """Start or restart a node."""
         host, port = self.places[node]
         command = [
-            *self.network.command(node), sys.executable, "-m", "redraft", "server", "--port", str(port), "--bind", host,
+            *self.network.command(node), *REDRAFT, "server", "--port", str(port), "--bind", host,
             "--dir", str(self.data(node)), *self._membership(node),
             "--cluster-secret", SECRET, "--protected-mode", "no", "--enable-debug-command", "yes",
             "--loglevel", "verbose", "--flush-dirty-keys", "500", "--log-retain-entries", "300",
@@ -79,22 +78,19 @@ class Nodes:
             "--node-stall-timeout", "1000", *self.own_arguments(), *self._arguments,
         ]  # fmt: skip
         self.home(node).mkdir(parents=True, exist_ok=True)
-        environment = dict(os.environ)
-        if self.source is not None:
-            environment["PYTHONPATH"] = str(self.source)
+        environment = {}
         if self._shims:
             if not self._clock_file(node).exists():
                 self.set_clock(node, 0.0)
-            environment |= {
+            environment = {
                 "LD_PRELOAD": ":".join(map(str, self._shims)),
                 "SLOW_FSYNC_FILE": str(self._delay_file(node)),
                 "CLOCK_JUMP_FILE": str(self._clock_file(node)),
             }
         self._may_end.discard(node)
-        with self.log(node).open("ab") as log:
-            self._processes[node] = subprocess.Popen(
-                command, stdout=log, stderr=subprocess.STDOUT, env=environment, cwd=self.source, start_new_session=True
-            )
+        self._processes[node] = LoggedProcess(
+            command, self.log(node), self.name(node), env=environment, source=self.source
+        )
 
     def _membership(self, node: int) -> list[str]:
         if node in self.gateways:
@@ -166,8 +162,8 @@ class Nodes:
     def look_for_surprises(self) -> None:
         """Record the nodes that exited unexpectedly."""
         for node, process in self._processes.items():
-            if process.poll() is not None and node not in self._may_end and not self.was_removed(node):
-                ended = f"has ended with status {process.returncode}"
+            if not process.is_running and node not in self._may_end and not self.was_removed(node):
+                ended = f"has ended with status {process.wait()}"
                 self.surprises.append(f"{self.name(node)} {ended}: {self.last_line(node)}")
                 self._may_end.add(node)
 
@@ -185,25 +181,23 @@ class Nodes:
 
     def pid(self, node: int) -> int:
         """The node's process id."""
-        return self._processes[node].pid
+        return self._processes[node].process.pid
 
     def runs(self, node: int) -> bool:
         """Whether the node's process is alive."""
         process = self._processes.get(node)
-        return process is not None and process.poll() is None
+        return process is not None and process.is_running
 
     def kill(self, node: int) -> None:
         """Kill a node with SIGKILL."""
         self.may_end(node)
-        self._signal(node, signal.SIGKILL)
-        self._processes[node].wait()
+        self._processes[node].kill()
         self.paused.discard(node)
 
     def stop(self, node: int) -> int:
         """Stop a node gracefully and return its exit status."""
         self.may_end(node)
-        self._signal(node, signal.SIGTERM)
-        return self._processes[node].wait(START_SECONDS)
+        return self._processes[node].stop(START_SECONDS)
 
     def wait_until_it_ends(self, node: int, seconds: float) -> int | None:
         """Wait for a node to exit. Returns its status, or None on timeout."""
@@ -215,18 +209,14 @@ class Nodes:
 
     def pause(self, node: int) -> None:
         """Suspend a node with SIGSTOP."""
-        self._signal(node, signal.SIGSTOP)
+        self._processes[node].process.send_signal(signal.SIGSTOP)
         self.paused.add(node)
 
     def resume(self, node: int) -> None:
         """Resume a node with SIGCONT."""
         if node in self.paused:
-            self._signal(node, signal.SIGCONT)
+            self._processes[node].process.send_signal(signal.SIGCONT)
             self.paused.discard(node)
-
-    def _signal(self, node: int, number: int) -> None:
-        with suppress(ProcessLookupError):
-            self._processes[node].send_signal(number)
 
     def close(self) -> None:
         """Kill all processes and remove the network."""
@@ -324,12 +314,7 @@ class Nodes:
 
     def wait_for_leader(self, seconds: float = START_SECONDS) -> int:
         """Wait for a leader and return it. Raises TimeoutError."""
-        deadline = time.monotonic() + seconds
-        while (leader := self.leader()) is None:
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"no leader after {seconds} s")
-            time.sleep(0.05)
-        return leader
+        return wait_until(self.leader, "no leader", seconds, interval_seconds=0.05)
 
     def follows(self, node: int) -> bool:
         """Whether a node knows every shard's leader and has applied entries in each of its replicas."""
@@ -343,21 +328,14 @@ class Nodes:
 
     def wait_until_all_is_known(self, node: int, seconds: float = START_SECONDS) -> None:
         """Wait until the cluster reaches the newest feature level. Raises TimeoutError."""
-        deadline = time.monotonic() + seconds
-        while not ((status := self.status(node)) and status["feature-level"] == NEWEST):
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"the cluster is below feature level {NEWEST} after {seconds} s")
-            time.sleep(0.05)
+        failure = f"the cluster is below feature level {NEWEST}"
+        wait_until(lambda: self.status(node).get("feature-level") == NEWEST, failure, seconds)
 
     def wait_until_it_ends_or_follows(self, node: int, seconds: float = START_SECONDS) -> int | None:
         """Return a started node's exit status, or None once it follows the leaders. Raises TimeoutError."""
-        deadline = time.monotonic() + seconds
-        while True:
-            ended = self.wait_until_it_ends(node, 0.1)
-            if ended is not None or self.follows(node):
-                return ended
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"node {node} neither ends nor follows after {seconds} s")
+        self.may_end(node)
+        wait_until(lambda: not self.runs(node) or self.follows(node), f"node {node} neither ends nor follows", seconds)
+        return self._processes[node].process.poll()
 
     def wait_for_agreement(self, seconds: float = START_SECONDS) -> list[str]:
         """Wait for the replicas to catch up and return their differences. Raises TimeoutError."""

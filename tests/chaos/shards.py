@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import re
-import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
 from redraft.cli.common.client import read_ranges
 from redraft.ids import GroupId
 from redraft.slots import SlotRanges, key_slot
+from redraft.testing import wait_until
 
 if TYPE_CHECKING:
     from chaos.nodes import Nodes
@@ -158,12 +158,3 @@ class Shards:
 
 def _owner(owned: dict[GroupId, SlotRanges], slot: int) -> GroupId | None:
     return next((shard for shard, ranges in owned.items() if any(low <= slot <= high for low, high in ranges)), None)
-
-
-def wait_until(is_so: Callable[[], bool], what: str, seconds: float) -> None:
-    """Poll until the condition holds. Raises TimeoutError."""
-    deadline = time.monotonic() + seconds
-    while not is_so():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"{what} after {seconds:.0f} s")
-        time.sleep(0.1)

@@ -18,7 +18,7 @@ import hiredis
 from chaos.availability import complaint, increment_all, use_unchanged
 from chaos.load import EXPIRING, Load
 from chaos.nodes import Nodes
-from chaos.shards import wait_until
+from redraft.testing import wait_until
 from support.processes import Connection
 
 HUNG = "HANG"

@@ -7,7 +7,6 @@ import json
 import os
 import shutil
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -26,6 +25,8 @@ from redraft.cli.backup.objects import Directory
 from redraft.cli.backup.source import Source
 from redraft.cli.backup.store import Store
 from redraft.cli.common.client import Connector
+from redraft.testing import wait_until
+from redraft.testing.launcher import REDRAFT, spawn
 from support.command_line import redraft, redraft_json
 from support.processes import Server
 from support.real_cluster import RealCluster, eventually, now_ms
@@ -89,17 +90,16 @@ def test_a_cluster_is_restored_to_a_point_between_two_writes(server: Server, tmp
     client, where = server.client(), tmp_path / "backups"
     client.mset(dict.fromkeys(KEYS, "v"))
     words = ["backup", "--to", str(where), "--follow", "--json", "-a", f"127.0.0.1:{server.port}"]
-    follower = subprocess.Popen([sys.executable, "-m", "redraft", *words], stdout=subprocess.PIPE, text=True)
+    follower = spawn([*REDRAFT, *words], stdout=subprocess.PIPE)
     assert follower.stdout is not None
     assert json.loads(follower.stdout.readline())["shards"] == 3
     client.set("marker", "first")
     between_ms = now_ms(client)
     client.set("marker", "second")
     client.flushall()
-    deadline = time.monotonic() + 60
-    while json.loads(redraft("backup", "list", where, "--json")[1])["restorable-until"] <= _written(between_ms):
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
+    wait_until(
+        lambda: json.loads(redraft("backup", "list", where, "--json")[1])["restorable-until"] > _written(between_ms)
+    )
     follower.terminate()
     follower.wait(60)
     follower.stdout.close()

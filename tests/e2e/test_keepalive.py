@@ -13,8 +13,8 @@ import pytest
 import redis
 
 from redraft.server.sidecars.keepalive_main import is_stopped
+from redraft.testing import wait_until
 from support.certificates import Authority
-from support.processes import START_SECONDS
 from support.real_cluster import RealCluster, eventually
 from support.stalls import allow_stalls, stalled
 
@@ -165,7 +165,4 @@ def test_the_keepalive_process_lives_as_long_as_its_node(cluster: RealCluster) -
     assert cluster.servers[others[0]].stop() == 0
     assert not runs(second)
     cluster.servers[others[1]].kill()
-    deadline = time.monotonic() + START_SECONDS
-    while any(map(runs, (first, third))):
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
+    wait_until(lambda: not any(map(runs, (first, third))))

@@ -8,16 +8,14 @@ import os
 import re
 import signal
 import socket
-import subprocess
 import sys
-import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 import redis
 
+from redraft.testing.launcher import PipedProcess, spawn_piped
 from support.processes import run_redraft
 from support.real_cluster import eventually, insist
 
@@ -25,43 +23,22 @@ TIMEOUT_SECONDS = 120
 OWN_PID = re.compile(r"^(n\d+) +\| .*, pid (\d+); try:")
 
 
-class Local:
+class Local(PipedProcess):
     """A `redraft local` process. With a custom working directory it is started through its real command line."""
 
     def __init__(self, *arguments: object, cwd: Path | None = None) -> None:
         words = ["local", *map(str, arguments)]
         if cwd is None:
-            self.process = run_redraft(*words)
+            process = run_redraft(*words)
         else:
             # -P keeps the working directory off sys.path, as with the installed `redraft` command.
-            command = [sys.executable, "-P", "-m", "redraft", *words]
-            self.process = subprocess.Popen(
-                command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, cwd=cwd
-            )  # fmt: skip
-        self.lines: list[str] = []
-        self._reader = threading.Thread(target=self._read, daemon=True)
-        self._reader.start()
-
-    def _read(self) -> None:
-        assert self.process.stdout is not None
-        for line in self.process.stdout:
-            self.lines.append(line)
-
-    @property
-    def output(self) -> str:
-        return "".join(list(self.lines))
+            process = spawn_piped([sys.executable, "-P", "-m", "redraft", *words], cwd=cwd)
+        super().__init__(process, "redraft local")
 
     @property
     def pids(self) -> dict[str, int]:
         """The process IDs that the nodes have logged."""
         return {found[1]: int(found[2]) for line in list(self.lines) if (found := OWN_PID.match(line))}
-
-    def wait_printed(self, text: str) -> Local:
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while text not in self.output:
-            assert time.monotonic() < deadline, self.output
-            time.sleep(0.02)
-        return self
 
     def wait_ready(self, nodes: int) -> Local:
         """Wait until the cluster is ready and every node has logged its process ID, which may come later."""
@@ -73,11 +50,6 @@ class Local:
         """Send a signal, wait for all child processes to exit and return the exit status."""
         self.process.send_signal(number)
         return self.wait()
-
-    def wait(self) -> int:
-        status = self.process.wait(TIMEOUT_SECONDS)
-        self._reader.join()
-        return status
 
     def kill(self) -> None:
         for pid in [self.process.pid, *self.pids.values()]:
@@ -162,12 +134,12 @@ def test_nodes_whose_ports_are_taken_are_not_started(local: Callable[..., Local]
     assert plan.read_text() == before, "the next start goes by it"
     second = local()
     assert second.wait() == 1
-    assert re.fullmatch(r"redraft: the directory \S+ is in use by another process \(pid \d+\)\n", second.output)
+    assert re.fullmatch(r"redraft: the directory \S+ is in use by another process \(pid \d+\)", second.output)
     assert running.signal(signal.SIGTERM) == 0
     with socket.create_server(("127.0.0.1", 0)) as taken:
         third = local("--port", taken.getsockname()[1])
         assert (third.wait(), plan.read_text()) == (1, before)
-    assert re.fullmatch(r"redraft: cannot listen on 127\.0\.0\.1 port \d+: Address already in use\n", third.output)
+    assert re.fullmatch(r"redraft: cannot listen on 127\.0\.0\.1 port \d+: Address already in use", third.output)
 
 
 def test_a_new_cluster_with_a_missing_node_is_not_reported_as_ready(
@@ -201,7 +173,7 @@ def test_invalid_arguments_give_a_one_line_error(local: Callable[..., Local], tm
         ((), processes, 1, f"redraft: {processes} belongs to a multi-process server; start it with --processes\n"),
     ):
         ended = local(*words, directory=directory)
-        assert (ended.wait(), ended.output) == (status, message)
+        assert (ended.wait(), ended.lines) == (status, message.splitlines())
 
 
 def test_the_cluster_secret_is_private(local: Callable[..., Local], tmp_path: Path) -> None:
@@ -222,9 +194,6 @@ def test_modules_in_the_working_directory_are_not_imported(local: Callable[..., 
         (here / f"{name}.py").write_text(f"open({str(here / 'executed')!r}, 'a').write({name + ' '!r})")
     cluster = local("--port", 0, "--nodes", 2, cwd=here).wait_ready(2)
     node = cluster.pids["n1"]
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not Path(f"/proc/{node}/task/{node}/children").read_text().split():
-        assert time.monotonic() < deadline, "the process of the node's pulse runs, too"
-        time.sleep(0.02)
+    eventually(lambda: Path(f"/proc/{node}/task/{node}/children").read_text().split())  # the keepalive process
     assert cluster.signal(signal.SIGTERM) == 0, cluster.output
     assert not (here / "executed").exists(), (here / "executed").read_text()

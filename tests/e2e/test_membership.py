@@ -6,8 +6,7 @@ import json
 import shutil
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +17,7 @@ from redraft import __version__
 from redraft.levels import NEWEST
 from support.command_line import redraft, redraft_json
 from support.processes import Server, free_port
+from support.real_cluster import eventually
 
 TIMEOUT_SECONDS = 120
 LISTENS_LONG = f"""
@@ -83,13 +83,6 @@ def asked(server: Server, *words: str) -> Any:
 
 def roles(server: Server) -> dict[int, str]:
     return {member["id"]: member["role"] for member in asked(server, "members")}
-
-
-def eventually(look: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not look():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 def wait_voters(server: Server, leader: int, *others: int) -> None:

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -15,15 +14,9 @@ from redraft.cluster.records import slot_ranges
 from redraft.slots import key_slot
 from support.command_line import redraft, redraft_json
 from support.processes import Server, free_port
+from support.real_cluster import eventually
 
 TIMEOUT_SECONDS = 120
-
-
-def eventually(look: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not look():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 class Machines:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import threading
-import time
 from pathlib import Path
 
+from redraft.testing import wait_until
 from support.processes import Connection, Server
-from support.real_cluster import TIMEOUT_SECONDS, RealCluster, eventually
+from support.real_cluster import RealCluster, eventually
 
 SHARE = 13
 """Each client's share of 100 writes, given at least eight clients."""
@@ -88,10 +88,7 @@ def test_a_rolling_replacement_fails_no_command_of_clients_of_other_nodes(tmp_pa
         return {each[b"id"]: each[b"role"].decode() for each in found}
 
     def voters(by: int, *expected: int) -> None:
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while not (set(found := members(by)) == set(expected) and set(found.values()) <= {"leader", "voter"}):
-            assert time.monotonic() < deadline, found
-            time.sleep(0.05)
+        wait_until(lambda: set(found := members(by)) == set(expected) and set(found.values()) <= {"leader", "voter"})
 
     try:
         start(1, "--bootstrap")

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import os
 import signal
-import time
 from collections.abc import Callable
 from pathlib import Path
 
 import redis
 
+from redraft.testing import wait_until
 from support.processes import Server
 
 ALLOCATED = Path(__file__).parents[1] / "support" / "allocated"
@@ -31,8 +31,7 @@ LOADS: tuple[tuple[int, Callable[[redis.client.Pipeline, bytes, int], object]], 
 def _allocated(server: Server, report_file: Path) -> int:
     report_file.unlink(missing_ok=True)
     server.process.send_signal(signal.SIGUSR2)
-    while not report_file.exists():
-        time.sleep(0.01)
+    wait_until(report_file.exists, interval_seconds=0.01)
     return int(report_file.read_text())
 
 

@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Any
 
 import redis
-from chaos.shards import wait_until
 from chaos.verdict import LOG_WORDS
 from small_disks.mounts import mounted
 
 from endurance.links import HOST, Links
+from redraft.testing import wait_until
 from support.certificates import Authority
 from support.processes import Server, free_port
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import socket
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from oracle.comparing import TypedConnection, state
+from redraft.testing import wait_until
 from support.processes import RedisServer, ReplyError, Server
 
 LINES = """
@@ -185,8 +185,7 @@ def test_a_redis_cluster_node_can_migrate_its_keys(server: Server, redis_server:
     try:
         node, here = TypedConnection(source.port), TypedConnection(server.port)
         assert node("CLUSTER", "ADDSLOTSRANGE", 0, 16383) == ("+", b"OK")
-        while b"cluster_state:ok" not in node("CLUSTER", "INFO"):
-            time.sleep(0.01)
+        wait_until(lambda: b"cluster_state:ok" in node("CLUSTER", "INFO"))
         here("FLUSHALL")
         node("SET", "{a}text", "value")
         node("HSET", "{a}hash", "field", "1")

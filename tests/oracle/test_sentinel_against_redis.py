@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from redraft.testing.launcher import spawn
 from support.fleet import say
 from support.processes import Connection, RedisServer
 from support.real_cluster import eventually
@@ -64,7 +65,7 @@ class Machines:
 
     def start(self, node: int) -> None:
         for server in (self.data[node], self.sentinels[node]):
-            server.process = subprocess.Popen(server.process.args, stdout=subprocess.DEVNULL)
+            server.process = spawn(server.process.args, stdout=subprocess.DEVNULL)
 
     def translate(self, reply: object) -> str:
         text = re.sub("[0-9a-f]{40}", "ID", str(reply))

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import re
 import shlex
-import time
 from collections.abc import Callable
 
 import pytest
 
 from oracle.comparing import Typed, TypedConnection, connect
-from support.processes import START_SECONDS, RedisServer, Server
+from redraft.testing import wait_until
+from support.processes import RedisServer, Server
 
 pytestmark = pytest.mark.redis_server
 
@@ -140,10 +140,7 @@ class Stage:
 
     @staticmethod
     def _wait(holds: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + START_SECONDS
-        while not holds():
-            assert time.monotonic() < deadline
-            time.sleep(0.001)
+        wait_until(holds, interval_seconds=0.001)
 
     def close(self) -> None:
         """Close all connections."""

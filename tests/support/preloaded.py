@@ -63,8 +63,9 @@ def _start_parent() -> tuple[socket.socket, subprocess.Popen[bytes]]:
     with its_end:
         descriptor = its_end.fileno()
         parent = subprocess.Popen(
-            [sys.executable, "-m", "support.preloaded", str(descriptor)], stdout=subprocess.DEVNULL,
-            pass_fds=(descriptor,), env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
+            [sys.executable, "-m", "support.preloaded", str(descriptor)],
+            stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, pass_fds=(descriptor,),
+            env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
         )  # fmt: skip
     return requests, parent
 

@@ -11,6 +11,7 @@ import redis
 from redis.exceptions import ClusterDownError
 
 from redraft.levels import NEWEST
+from redraft.testing import wait_until
 from support.certificates import Authority
 from support.processes import Server, free_port
 
@@ -82,14 +83,13 @@ class RealCluster:
 
     def leader(self) -> int:
         """Wait for a single leader of shard 1 and return its ID."""
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while True:
-            running = [node for node, server in self.servers.items() if server.process.poll() is None]
+
+        def single() -> int | None:
+            running = [node for node, server in self.servers.items() if server.is_running]
             leaders = [node for node in running if self.leaders(node)[0] == node]
-            if len(leaders) == 1:
-                return leaders[0]
-            assert time.monotonic() < deadline, "no leader"
-            time.sleep(LOOK_SECONDS)
+            return leaders[0] if len(leaders) == 1 else None
+
+        return wait_until(single, "no leader", interval_seconds=LOOK_SECONDS)
 
     def leaders(self, node: int) -> list[int]:
         """Return each shard's leader according to a node; 0 if unknown."""
@@ -123,10 +123,7 @@ class RealCluster:
 
 def eventually(look: Callable[[], bool]) -> None:
     """Poll until the condition holds."""
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not look():
-        assert time.monotonic() < deadline
-        time.sleep(LOOK_SECONDS)
+    wait_until(look, seconds=TIMEOUT_SECONDS, interval_seconds=LOOK_SECONDS)
 
 
 def insist(client: redis.Redis, *words: object) -> object:

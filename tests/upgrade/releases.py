@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import subprocess
-import sys
-import time
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from redraft.cli.common.client import NodeClient, pairs
 from redraft.errors import UserError
 from redraft.levels import GATEWAYS, SHARDS
+from redraft.testing import wait_until
+from redraft.testing.launcher import REDRAFT, LoggedProcess, spawn
 from support.processes import START_SECONDS, free_port
 
 ROOT = Path(__file__).resolve().parents[2]
+CACHE_BYTECODE = {"PYTHONDONTWRITEBYTECODE": ""}
 
 
 class Release(NamedTuple):
@@ -55,10 +54,7 @@ class Build(NamedTuple):
 
     def spawn(self, *words: object, **options: Any) -> subprocess.Popen[str]:
         """Start `redraft WORDS...`."""
-        return subprocess.Popen(
-            [sys.executable, "-m", "redraft", *map(str, words)], cwd=self.tree, text=True, stdin=subprocess.DEVNULL,
-            env={**os.environ, "PYTHONPATH": str(self.tree), "PYTHONDONTWRITEBYTECODE": ""}, **options,
-        )  # fmt: skip
+        return spawn([*REDRAFT, *words], source=self.tree, env=CACHE_BYTECODE, **options)
 
     def run(self, *words: object, status: int = 0) -> str:
         """Run `redraft WORDS...`, check its exit status, and return its output and errors."""
@@ -89,15 +85,7 @@ def extract(release: Release, tree: Path) -> Build | None:
 
 def wait_for(what: str, condition: Callable[[], object]) -> None:
     """Poll until `condition` is true; errors of nodes and failed commands count as false."""
-    deadline, cause = time.monotonic() + START_SECONDS, None
-    while time.monotonic() < deadline:
-        try:
-            if condition():
-                return
-        except (UserError, AssertionError) as error:
-            cause = error
-        time.sleep(0.1)
-    raise TimeoutError(f"timed out waiting for {what}") from cause
+    wait_until(condition, f"still waiting for {what}", ignoring=(UserError, AssertionError))
 
 
 class Node:
@@ -108,49 +96,37 @@ class Node:
         self.address = f"127.0.0.1:{self.port}"
         self.directory = parent / str(self.port)
         self.log = parent / f"{self.port}.log"
-        self._process: subprocess.Popen[str] | None = None
+        self._process: LoggedProcess | None = None
 
     def start(self, build: Build, *options: object) -> Node:
         """Start the server without waiting for it."""
         words = ("server", "--bind", "127.0.0.1", "--port", self.port, "--dir", self.directory, *options)
-        with self.log.open("a") as log:
-            self._process = build.spawn(*words, stdout=log, stderr=log, start_new_session=True)
+        self._process = LoggedProcess([*REDRAFT, *words], self.log, self.address, source=build.tree, env=CACHE_BYTECODE)
         return self
 
     def wait_ready(self) -> Node:
         """Wait until the server answers reads."""
-        process = self._process
-        assert process is not None
-        wait_for(f"{self.address} to serve", lambda: process.poll() is not None or self("DBSIZE") >= 0)
-        assert process.poll() is None, f"{self.address} exited with {process.returncode}"
+        self._process.expect(lambda: self("DBSIZE") >= 0, "does not serve", ignoring=(UserError,))
         return self
 
     def stop(self) -> None:
         """Shut the server down cleanly."""
-        assert self._process is not None
-        self._process.terminate()
-        assert self._process.wait(START_SECONDS) == 0, f"{self.address} did not stop cleanly"
-        self._process = None
+        if self._process.stop():
+            raise self._process.error("did not stop cleanly")
 
     def freeze(self) -> None:
-        """Suspend the server and its child processes, whose connections stay open."""
-        assert self._process is not None
-        os.killpg(self._process.pid, signal.SIGSTOP)
+        """Suspend the server, whose connections stay open."""
+        self._process.process.send_signal(signal.SIGSTOP)
 
     def wait_exit(self) -> int:
         """Wait until the server exits by itself, and return its status."""
-        process = self._process
-        assert process is not None
-        wait_for(f"{self.address} to exit", lambda: process.poll() is not None)
-        return process.returncode
+        wait_for(f"{self.address} to exit", lambda: not self._process.is_running)
+        return self._process.wait()
 
     def kill(self) -> None:
-        """Kill the server and its child processes, if it runs."""
+        """Kill the server, if it runs."""
         if self._process is not None:
-            with suppress(ProcessLookupError):
-                os.killpg(self._process.pid, signal.SIGKILL)
-            self._process.wait()
-            self._process = None
+            self._process.kill()
 
     def __call__(self, *words: object) -> Any:
         """Send one command. Raises UserError."""

@@ -32,10 +32,7 @@ DROP_SECONDS = 0.05
 def _running(directory: Path, args: argparse.Namespace) -> Iterator[Server]:
     server = Server(directory, "--initial-shards", str(args.shards), "--value-cache-size", str(args.budget_mb * MB))
     try:
-        while not server.port:  # a large data set outlasts the timeout of `wait_ready`
-            if server.process.poll() is not None:
-                raise SystemExit(server.output)
-            time.sleep(0.01)
+        server.wait_ready(seconds=None)  # a large data set outlasts the usual timeout
         yield server
     finally:
         server.kill()

@@ -38,6 +38,7 @@ from benchmarks.common import (
     write_json,
 )
 from redraft.ids import SLOT_COUNT
+from redraft.testing import wait_until
 from support.processes import Connection, Server
 from support.real_cluster import TIMEOUT_SECONDS, RealCluster
 
@@ -90,12 +91,8 @@ def write(connection: Connection, key: bytes) -> None:
 
 
 def wait_for(condition: Callable[[], bool], what: str) -> None:
-    """Poll until the condition holds; exit on timeout."""
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not condition():
-        if time.monotonic() > deadline:
-            sys.exit(f"timed out after {TIMEOUT_SECONDS} s waiting until {what}")
-        time.sleep(POLL_SECONDS)
+    """Poll until the condition holds. Raises TimeoutError."""
+    wait_until(condition, f"still waiting until {what}", TIMEOUT_SECONDS, interval_seconds=POLL_SECONDS)
 
 
 def leaders_balanced(cluster: RealCluster) -> bool:

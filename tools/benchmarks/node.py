@@ -49,9 +49,9 @@ from benchmarks.common import (
     writable_file,
     write_json,
 )
+from redraft.testing import launcher
 from support.processes import free_port
 
-READY = re.compile(rb"Ready to accept connections on 127\.0\.0\.1:(\d+)")
 START_SECONDS = 300
 RUN_SECONDS = 900
 """Timeout for one redis-benchmark run, which would otherwise wait forever for a hung server."""
@@ -117,54 +117,46 @@ class Server:
         self.log = base / f"{self.directory.name}.log"
         self.arguments = arguments
         self.port = 0
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: launcher.LoggedProcess | None = None
 
     def start(self) -> float:
         """Start the server and return the seconds until it answers PING."""
         self.directory.mkdir(exist_ok=True)
-        where = ["--dir", str(self.directory), *self.arguments]
-        if self.name == REDRAFT:
-            self.port = 0
-            command = [sys.executable, "-m", "redraft", "server", "--port", "0", *where]
-        else:
-            self.port = free_port()
-            command = ["redis-server", "--bind", "127.0.0.1", "--port", str(self.port), *where]
+        self.port = 0 if self.name == REDRAFT else free_port()
+        program = [*launcher.REDRAFT, "server"] if self.name == REDRAFT else ["redis-server", "--bind", "127.0.0.1"]
+        command = [*program, "--port", self.port, "--dir", self.directory, *self.arguments]
         began = time.perf_counter()
-        with self.log.open("wb") as log:
-            # Use a new session so that Ctrl-C reaches only this tool, which then stops the server.
-            self.process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=ROOT, start_new_session=True
+        self.process = launcher.LoggedProcess(command, self.log, self.name, cwd=ROOT)
+        try:
+            self.process.expect(
+                self._responds_to_ping,
+                "did not start",
+                seconds=START_SECONDS,
+                interval_seconds=0.002,
+                ignoring=(ConnectionError,),
             )
-        while True:
-            answers, took = self._responds_to_ping(), time.perf_counter() - began
-            # Check after PING: if the port was already taken, the reply came from another process.
-            if self.has_exited() or took > START_SECONDS:
-                raise BenchError(f"{self.name} did not start")
-            if answers:
-                return took
-            time.sleep(0.002)
+        except launcher.ProcessError as error:
+            raise BenchError(f"{self.name} did not start") from error
+        return time.perf_counter() - began
 
     def _responds_to_ping(self) -> bool:
-        if not self.port:
-            match = READY.search(self.log.read_bytes())
-            if match is None:
-                return False
-            self.port = int(match.group(1))
-        try:
-            client = Client(self.port)
-            with client.socket:
-                return client.ask(b"PING") == b"PONG"
-        except ConnectionError:
+        assert self.process is not None
+        if "Ready to accept connections" not in self.process.output:  # until then, another process may have the port
             return False
+        if not self.port and (ready := launcher.READY.search(self.process.output)):
+            self.port = int(ready[2])
+        client = Client(self.port)
+        with client.socket:
+            return client.ask(b"PING") == b"PONG"
 
     @property
     def pid(self) -> int:
         assert self.process is not None
-        return self.process.pid
+        return self.process.process.pid
 
     def has_exited(self) -> bool:
         """Return whether the process has exited or was never started."""
-        return self.process is None or self.process.poll() is not None
+        return self.process is None or not self.process.is_running
 
     def tail(self) -> str:
         """Return the last lines of the server log."""
@@ -187,7 +179,7 @@ class Server:
             client.ask(b"SHUTDOWN")
             # SHUTDOWN replies only on failure; on success the connection closes.
             how = "SIGTERM"
-            self.process.terminate()
+            self.process.stop(START_SECONDS)
         status = self.process.wait(START_SECONDS)
         return how, time.perf_counter() - began, status
 
@@ -195,7 +187,6 @@ class Server:
         """Send SIGKILL and wait for the process to exit."""
         if self.process is not None:
             self.process.kill()
-            self.process.wait()
 
 
 @contextlib.contextmanager

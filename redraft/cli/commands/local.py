@@ -107,14 +107,14 @@ def run(arguments: list[str]) -> int:
         except OSError as error:
             raise StorageError(f"the directory {path} cannot be used: {error.strerror or error}") from error
         secret = settings.cluster_secret or plan.secret.encode()
-        children = _children(path, plan, settings, options.options)
+        children = member_children(path, plan, settings, options.options)
         if options.gateway is not None:
             port = options.gateway or min({*_free_ports(len(plan.ports) + 1)} - {*plan.ports})
-            children.append(_gateway(port, children, settings, secret))
+            children.append(gateway_child(port, children, settings, secret))
         return LocalCluster(children, lock, settings.requirepass, secret=secret).run()
 
 
-def _children(path: Path, plan: Plan, settings: Settings, words: list[str]) -> list[Child]:
+def member_children(path: Path, plan: Plan, settings: Settings, words: list[str]) -> list[Child]:
     """The nodes to run. `words` are the options that all of them get."""
     members = ",".join(f"{number}=127.0.0.1:{port}" for number, port in enumerate(plan.ports, 1))
     return [
@@ -130,7 +130,7 @@ def _children(path: Path, plan: Plan, settings: Settings, words: list[str]) -> l
     ]  # fmt: skip
 
 
-def _gateway(port: int, nodes: list[Child], settings: Settings, secret: bytes) -> Child:
+def gateway_child(port: int, nodes: list[Child], settings: Settings, secret: bytes) -> Child:
     """A gateway of the nodes, with those of their options that apply to it."""
     omitted = {*PER_NODE_OPTIONS, *MEMBER_OPTIONS, "http-port", "aclfile"}
     text = settings.overrides([each for each in settings.own if each.name not in omitted])

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import socket
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from redraft.server.system import sd_notify
+from redraft.testing.launcher import REDRAFT, spawn
 
 TIMEOUT_SECONDS = 60
 
@@ -20,9 +19,9 @@ def test_a_server_notifies_systemd_of_its_state(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
         notify.bind(str(tmp_path / "notify"))
         notify.settimeout(TIMEOUT_SECONDS)
-        words = [sys.executable, "-m", "redraft", "server", "--dir", str(tmp_path / "data"), "--port", "0"]
-        environment = {**os.environ, "NOTIFY_SOCKET": str(tmp_path / "notify")}
-        server = subprocess.Popen(words, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        words = [*REDRAFT, "server", "--dir", str(tmp_path / "data"), "--port", "0"]
+        environment = {"NOTIFY_SOCKET": str(tmp_path / "notify")}
+        server = spawn(words, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         assert notify.recv(100) == b"READY=1"
         assert notify.recv(100) == b"WATCHDOG=1"
         server.send_signal(signal.SIGTERM)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import socket
-import time
 from collections.abc import Callable
 
 import pytest
@@ -12,6 +11,7 @@ import pytest
 from redraft.error_codes import NO_REPLICAS
 from redraft.rdb.file import FileReader, Key
 from redraft.server.transfer.rdb_sync import MAX_CONCURRENT
+from redraft.testing import wait_until
 from support.processes import Connection, ReplyError, Server
 
 TIMEOUT_SECONDS = 30
@@ -99,10 +99,7 @@ def test_a_disconnect_leaves_no_temporary_files(server: Server) -> None:
     assert len(copies(server)) == 1
     assert connection("SET", "others", "are served") == b"OK"
     leaving.close()
-    until = time.monotonic() + TIMEOUT_SECONDS
-    while copies(server):
-        assert time.monotonic() < until
-        time.sleep(0.01)
+    wait_until(lambda: not copies(server))
 
 
 def test_transfer_files_left_by_a_crash_are_removed_at_startup(start: Callable[..., Server]) -> None:
