@@ -37,6 +37,8 @@ def test_a_joining_node_and_a_gateway_need_only_an_address_and_the_secret(start)
     eventually(lambda: "configuration of node 2" in redraft("config", "set", "once-limit", 5, "-a", address)[1])
     assert redraft("config", "set", "replicas", 1, "once-window", 9, "-a", address)[0] == 0
     eventually(lambda: setting(gateway, "once-window") == "9" and setting(joined, "replicas") == "1")
+    assert redraft("config", "unset", "once-limit", "-a", address)[0] == 0
+    eventually(lambda: setting(gateway, "once-limit") == "1000000")
     first.kill()
     joined.kill()
     alone = start("b")

@@ -1,4 +1,4 @@
-"""`redraft config get|set`: read and change settings on all nodes.
+"""`redraft config get|set|unset`: read and change settings on all nodes.
 
 A change is one CONFIG SET per node, after which the shared settings are stored in the cluster. All connections are
 opened and all old values read before the first change, because it may replace the password, and with `--processes` it
@@ -73,7 +73,11 @@ def build_parser() -> Parser:
     set_.add_argument("--stdin", action="store_true", help="read the last value from standard input")
     set_.add_argument("--rewrite", action="store_true", help="also save each node's configuration file")
     set_.add_argument("--skip-unreachable", action="store_true", help="proceed even if some nodes cannot be queried")
-    for verb in (get, set_):
+    unset = verbs.add_parser(
+        "unset", help="remove shared settings from the cluster", examples=("redraft config unset auto-split",)
+    )
+    unset.add_argument("names", nargs="+", metavar="NAME", help="a setting that redraft table lists")
+    for verb in (get, set_, unset):
         verb.add_argument("--json", action="store_true", help="print JSON")
         add_node_options(verb)
     return parser
@@ -94,6 +98,9 @@ def run(words: list[str]) -> int:
                 parser.error("standard input has no value")  # a missing secret must not clear the password
             options.changes.append(value)
     tls = tls_of(parser, options)
+    if options.verb == "unset":
+        with connect_members(Connector(options.node_address, credentials_of(options), tls), tls) as members:
+            return _unset(members, options)
     with connect_members(Connector(options.node_address, credentials_of(options), tls), tls) as members:
         return _get(members, options) if options.verb == "get" else _set(members, options)
 
@@ -245,6 +252,15 @@ def _set(members: list[Member], options: argparse.Namespace) -> int:
         rows = [{"node": member.id, "address": member.address, "result": outcomes[member.id]} for member in members]
         print("\n".join(format_table(rows)))
     return status if _report_errors(members) else 0
+
+
+def _unset(members: list[Member], options: argparse.Namespace) -> int:
+    if (client := next((each.client for each in members if each.client is not None), None)) is None:
+        raise next(member.error for member in members if member.error)
+    client("REDRAFT", "UNCONFIGURE", *options.names)
+    text = f"removed {', '.join(options.names)}; a node's own configuration still applies"
+    print(json.dumps({"removed": options.names}) if options.json else text)
+    return 0
 
 
 def _canonical(name: str) -> str:

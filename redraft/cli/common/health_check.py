@@ -50,7 +50,9 @@ class HealthReport(NamedTuple):
     """What needs attention but does not degrade the cluster."""
 
     def leader(self) -> int | None:
-        """The leader of the Raft group that includes all nodes."""
+        """The leader of the Raft group that includes all nodes, or that of a single shard which some nodes lack."""
+        if self.view is not None and len(self.view.shards) == 1 and _has_empty_node(self.view):
+            return self.view.shards[0].leader
         return next((row["id"] for row in self.nodes if row["role"] == "leader"), None)
 
     def status_line(self) -> str:
@@ -69,6 +71,10 @@ class HealthReport(NamedTuple):
         leaders = f"all {len(shards)} shards have a leader" if len(shards) > 1 else f"node {shards[0].leader} leads"
         count = len(self.nodes)
         return f"{self.state}: {leaders}, " + (f"all {count} nodes answer" if count > 1 else "single-node cluster")
+
+
+def _has_empty_node(view: ClusterView) -> bool:
+    return any(each.member.role in ("leader", "voter") and not each.shards_held for each in view.nodes)
 
 
 def describe_capacity(view: ClusterView) -> list[str]:
@@ -104,7 +110,7 @@ def check_cluster(node: NodeClient, connect: Connect) -> HealthReport:
     for summary in view.nodes:
         probe = found.probes[summary.member.id]
         row = _row(summary.member, probe)
-        rows.append(_with_shard_counts(row, summary) if len(view.shards) > 1 else row)
+        rows.append(_with_shard_counts(row, summary) if len(view.shards) > 1 or _has_empty_node(view) else row)
         problems += _node_problems(summary.member, probe, has_leader=has_leader)
         problems += _external_problems(summary.member, probe.status)
     statuses = [found.probes[row["id"]].status for row in rows]
