@@ -16,7 +16,7 @@ import pytest
 import redis
 
 from redraft.testing.launcher import PipedProcess, spawn_piped
-from support.processes import run_redraft
+from support.processes import Connection, free_port, run_redraft
 from support.real_cluster import eventually, insist
 
 TIMEOUT_SECONDS = 120
@@ -107,6 +107,17 @@ def test_a_directory_restarts_the_same_cluster_and_dead_nodes_are_not_restarted(
         socket.create_connection(("127.0.0.1", where[1]))
     assert second.signal(signal.SIGINT) == 1
     assert not any(map(runs, second.pids.values()))
+
+
+def test_a_client_of_the_gateway_survives_the_leader(local: Callable[..., Local], tmp_path: Path) -> None:
+    cluster = local("--port", 0, "--gateway", port := free_port(), "--recommended").wait_ready(3)
+    assert f"ready; try: redis-cli -p {port}" in cluster.output
+    connection = Connection(port)
+    assert connection("CONFIG", "GET", "advertise-cluster")[1] == b"no"
+    assert connection("INCR", "n") == 1
+    leader = json.loads(connection("REDRAFT", "OVERVIEW"))["shards"][0]["leader"]
+    os.kill(cluster.pids[f"n{leader}"], signal.SIGKILL)
+    assert connection("INCR", "n") == 2
 
 
 def test_the_command_exits_when_all_nodes_have_died(local: Callable[..., Local]) -> None:

@@ -39,6 +39,7 @@ from redraft.ids import NO_NODE, GroupId, Index, NodeId, Term, group_name, is_ga
 from redraft.levels import CLUSTER_SETTINGS, FIRST, HANDSHAKE_LEVELS, JOINT_PROMOTION, REPLICAS
 from redraft.node.base.round_robin import RoundRobin
 from redraft.node.core import NodeCore
+from redraft.node.placement.catch_up import CatchUp
 from redraft.node.placement.cluster_settings import ClusterSettings
 from redraft.node.shards.context import ShardContext
 from redraft.raft.errors import ChangeInProgressError, RaftError
@@ -64,6 +65,7 @@ class Reconciler:
 
     def __init__(self, node: NodeCore[ShardContext], settings: ClusterSettings) -> None:
         self._settings = settings
+        self._catch_up = CatchUp()
         self._node = node
         self._proposals = node.network.proposals
         self._fencing = node.network.fencing
@@ -496,11 +498,13 @@ class Reconciler:
     def _caught_up(self, raft: RaftNode) -> list[NodeId]:
         """Return the reachable followers that have nearly caught up with this leader's log."""
         assert raft.leader is not None
+        lagging = self._catch_up.lagging(raft) if raft.conf.learners or raft in self._catch_up.rounds else ()
         return [
             node
             for node, progress in raft.leader.followers.items()
             if progress.state is ProgressState.REPLICATE
             and progress.match
+            and node not in lagging
             and self._peers.linked(node)
             and node not in raft.amnesiac_peers
             and node not in self._node.config.metadata.leaving()
