@@ -14,11 +14,15 @@ NOT_REPORTED = -1
 """The `promise_ms` of a reply that omits it, as older versions do."""
 
 
+BARRIER = b"\0"
+"""The data of a no-op that does not start a term."""
+
+
 class EntryKind(enum.IntEnum):
     """The type of a log entry."""
 
     NOOP = 0
-    """The entry a new leader starts its term with (thesis section 6.4), or a barrier; its data is empty."""
+    """The entry a new leader starts its term with (thesis section 6.4), whose data is empty, or a `BARRIER`."""
     NORMAL = 1
     """Application data, opaque to Raft."""
     CHANGE = 2

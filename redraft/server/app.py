@@ -220,7 +220,7 @@ class App(BaseApp):
             structs.replace(directory.identity, outdated=True)
         )
         node.placement.settings.first_version = identity.settings_version
-        node.placement.settings.save = partial(_save_settings, directory)
+        node.placement.settings.save = partial(self._save_settings, directory)
         if identity.founding:
             others = [NodeId(number) for number in identity.first_voters if number != identity.node_id]
             node.network.bootstrap.begin(
@@ -275,6 +275,14 @@ class App(BaseApp):
             counted(replayed, "log entry", "log entries", grouped=False),
         )  # fmt: skip
         return node
+
+    def _save_settings(self, directory: DataDirectory, values: dict[str, str], version: int) -> None:
+        if self._control is not None:
+            self._control.share_inherited()
+        try:
+            directory.set_identity(structs.replace(directory.identity, settings=values, settings_version=version))
+        except StorageError as error:
+            log.warning("cannot save the cluster's settings, so the next start takes them from the log: %s", error)
 
     # Serving.
 
@@ -337,13 +345,6 @@ class App(BaseApp):
         persistence.sync_if_needed()
         if (promises := node.network.state_loss.peer_watermarks.take_unsaved()) is not None:
             self._watermark_file.keep(promises)
-
-
-def _save_settings(directory: DataDirectory, values: dict[str, str], version: int) -> None:
-    try:
-        directory.set_identity(structs.replace(directory.identity, settings=values, settings_version=version))
-    except StorageError as error:
-        log.warning("cannot save the cluster's settings, so the next start takes them from the log: %s", error)
 
 
 def maybe_raise_format(node: Node, directory: DataDirectory, store: LogStore) -> None:

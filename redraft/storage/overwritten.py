@@ -22,11 +22,15 @@ from pathlib import Path
 
 from redraft.errors import CorruptDataError
 from redraft.ids import METADATA_GROUP, GroupId, Index
-from redraft.raft.messages import Entry, EntryKind, HardState, Position
+from redraft.raft.messages import BARRIER, Entry, EntryKind, HardState, Position
 from redraft.storage import wal
 from redraft.storage.log_reader import GroupState, LogReader
 from redraft.storage.log_records import decode_entry, decode_state, parse_entry_key
 from redraft.storage.rocks import translated
+
+
+def _continues_term(entry: Entry) -> bool:
+    return entry.kind is EntryKind.NORMAL or entry.data == BARRIER
 
 
 @dataclass
@@ -46,7 +50,7 @@ class _Replay:
 
     def on_entry(self, entry: Entry) -> None:
         # A leader starts its term with a no-op, so a normal entry never directly follows another term.
-        contradicts = entry.index <= self.last.index + (entry.kind is EntryKind.NORMAL)
+        contradicts = entry.index <= self.last.index + _continues_term(entry)
         if entry.term != self.last.term and (self.is_replicated or contradicts):
             self._distrust_uncommitted()
         self.overwritten.discard(entry.index)
@@ -130,6 +134,6 @@ def _by_terms(log: LogReader, state: GroupState, base: Position, needs_term_star
         if entry.term < term:
             yield entry.index
         elif entry.term > term:
-            if needs_term_starts and entry.kind is EntryKind.NORMAL:
+            if needs_term_starts and _continues_term(entry):
                 yield from range(term_start, entry.index)
             term, term_start = entry.term, entry.index

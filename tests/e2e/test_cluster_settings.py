@@ -66,3 +66,19 @@ def test_imports_and_restores_copy_a_cluster_with_a_node_that_holds_nothing(star
     assert redraft("backup", "--to", tmp_path / "backup", "-a", f"127.0.0.1:{renamed.port}")[0] == 0
     status, output = redraft("restore", "--from", tmp_path / "backup", "--into", into)
     assert (status, client("GET", "k")) == (0, b"w"), output
+
+
+def test_a_rewrite_with_processes_saves_what_differs_from_the_clusters_values(tmp_path):
+    (path := tmp_path / "redraft.conf").touch()
+    server = Server(tmp_path / "data", "--port", str(port := free_port(3)), "--processes", "2", config=path)
+    try:
+        server.wait_printed("ready; try")
+        client = Connection(port)
+        assert client("CONFIG", "SET", "once-window", 8) == b"OK"
+        client("REDRAFT", "CONFIGURE", "maxmemory-policy", "allkeys-lru", "once-window", 9)
+        eventually(lambda: all(Connection(port + each)("CONFIG", "GET", "once-window")[1] == b"9" for each in (1, 2)))
+        assert client("CONFIG", "SET", "maxmemory-policy", "noeviction") == client("CONFIG", "REWRITE") == b"OK"
+    finally:
+        server.stop()
+    assert "maxmemory-policy noeviction" in path.read_text()
+    assert "once-window" not in path.read_text()

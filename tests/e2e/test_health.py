@@ -60,7 +60,7 @@ def test_health_reports_each_successive_node_failure(servers: list[Server]) -> N
 
     servers[2].kill()
     dead = f"node 3 at {third} does not answer (Connection refused)"
-    eventually(lambda: wait_health(f"{third},{first}", 1).splitlines()[0] == f"degraded: {dead}")
+    eventually(lambda: wait_health(f"{third},{first}", 1).startswith(f"degraded: {dead}; survives no node"))
 
     servers[1].kill()
     output = wait_health(first, 2)

@@ -370,7 +370,7 @@ MUTATIONS = (
         ("node/loop/tick.py", "self.log_repair.hold(persists)\n            return False\n", "pass\n"),
     ), only="damage_log"),
     Mutation("proof-without-secret", "the peer handshake does not use the cluster secret", (
-        ("node/transport/handshake.py", "key = cluster.key(introduced=introduction_bytes is not None)", 'key = b""'),
+        ("node/base/credentials.py", "hmac.new(key, text,", 'hmac.new(b"", text,'),
     ), only="stranger"),
     Mutation("anybody-joins", "a node can join without the cluster secret", (
         ("node/transport/handshake.py", "hmac.new(secret, ", 'hmac.new(b"", '),

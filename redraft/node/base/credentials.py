@@ -12,7 +12,7 @@ PBKDF2_ITERATIONS = 100_000
 """Rounds of PBKDF2, so that each guess at a password takes some tens of milliseconds."""
 
 
-@lru_cache(maxsize=8)
+@lru_cache(maxsize=16)
 def stretched(password: bytes, salt: str) -> bytes:
     """Derive a key from a password."""
     return hashlib.pbkdf2_hmac("sha256", password, salt.encode(), PBKDF2_ITERATIONS)
@@ -44,8 +44,11 @@ class Cluster(NamedTuple):
         return isinstance(given, bytes) and any(hmac.compare_digest(each, given) for each in expected)
 
     def key_ids(self) -> tuple[str, ...]:
-        """Identify the accepted keys, the signing one first. This reveals no more than the reply to a hello does."""
-        return tuple(_signature(key, f"names {self.id}".encode())[:8].decode() for key in self._keys(introduced=True))
+        """Identify the accepted keys, the signing one first. They are stretched, since one may be a password."""
+        return tuple(
+            _signature(key and stretched(key, "login"), f"names {self.id}".encode())[:8].decode()
+            for key in self._keys(introduced=True)
+        )
 
     def _keys(self, *, introduced: bool) -> Iterator[bytes]:
         yield self.key(introduced=introduced)

@@ -21,8 +21,6 @@ class RewriteConfig(msgspec.Struct, frozen=True, tag=True):
 
     users: list[bytes] | None = None
     """The cluster's users, as `Settings.rewrite` takes them."""
-    inherited: dict[str, str] = {}
-    """The cluster's settings, which the parent does not follow."""
 
 
 class PauseChange(msgspec.Struct, frozen=True, tag=True):

@@ -147,6 +147,11 @@ def unconfigure(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(
             "ERR only shared settings can be removed, and replicas always has a value; see redraft table"
         )
+    table = context.node.config.metadata
+    declared = {name for each in table.nodes for name in table.settings.declared.get(each, ())}
+    for name in names:  # fewer databases would hide keys, and the others protect the server from its clients
+        if name == "databases" or (name in declared and not BY_NAME[name].mutable):
+            raise CommandError(f"ERR {name} cannot change at run time; change it in the members' configurations")
     return context.node.placement.membership.commit(context.session, Configure({}, removed=names), None)
 
 
@@ -164,9 +169,7 @@ def _reset_statistics(node: Node, request: None) -> None:
 
 @_sub("CONFIG REWRITE", 2, since="2.8.0", summary="Save the current settings to the configuration file")
 def rewrite(context: SessionContext, argv: list[bytes]) -> Any:
-    return _execute(
-        context, RewriteConfig(context.node.user_service.writer.config_lines(), context.node.settings.inherited)
-    )
+    return _execute(context, RewriteConfig(context.node.user_service.writer.config_lines()))
 
 
 def _execute(context: SessionContext, request: ConfigRequest) -> Any:

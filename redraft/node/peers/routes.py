@@ -45,6 +45,7 @@ class _Outbound:
     """Doubles whenever a link is replaced without a pong following, since the other direction may be the broken one."""
     answered_at: int
     """The tick of the last pong, or from which one is awaited. Unlike `heard_at`, no excuse moves it."""
+    is_revoked: bool = False
 
 
 class Routes:
@@ -111,10 +112,17 @@ class Routes:
         ticks = max(MIN_PONG_TIMEOUT_TICKS, PONG_TIMEOUT_MS // self._node.settings.heartbeat_interval)
         return self._fencing.now - link.heard_at < ticks * link.timeout_factor
 
+    def revoke(self, peer: NodeId) -> None:
+        """Have the next `give_up_if_silent` close the outbound link to a peer that has no accepted secret."""
+        if peer in self._links:
+            self._links[peer].is_revoked = True
+
     def give_up_if_silent(self, peer: NodeId) -> bool:
         """If a peer has answered no ping for `node-stall-timeout` and has no excuse left, close its inbound link and
         return True. The caller must then close the outbound one. This ends the requests that wait for the peer."""
         link, settings = self._links.get(peer), self._node.settings
+        if link is not None and link.is_revoked:
+            return True
         if link is None or self.is_working(peer):
             return False
         if (self._fencing.now - link.answered_at) * settings.heartbeat_interval < settings.node_stall_timeout:

@@ -27,7 +27,7 @@ from redraft.node.sessions.origin import SessionKind
 from redraft.node.sessions.registry import SessionRegistry
 from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.raft.member import RaftNode
-from redraft.raft.messages import EntryKind
+from redraft.raft.messages import BARRIER, EntryKind
 
 _NO_BARRIER_YET = INT64_MAX
 """Stands for the index of a barrier that Raft does not accept now. No node has it."""
@@ -72,7 +72,7 @@ class DurabilityWaits:
         if self._barrier < (raft.term, index):
             if not raft.accepts_proposal(0):
                 return _NO_BARRIER_YET
-            self._barrier = raft.term, raft.propose(b"", EntryKind.NOOP)
+            self._barrier = raft.term, raft.propose(BARRIER, EntryKind.NOOP)
         return self._barrier[1]
 
     def wait(self, session: Session, wanted: DurabilityTarget, timeout_ms: int) -> Reply:

@@ -132,7 +132,7 @@ def _process_report(node: Node) -> NodeReport:
 def _warnings(node: Node) -> Iterator[str]:
     yield from expiry_warnings(node.certificates(), node.clock.now_ms() / 1000)
     if hosts := ", ".join(node.user_service.logins.failed_hosts(node.network.inbound.linked_from())):
-        yield f"a node or gateway at {hosts} failed to authenticate in the last minute: check its cluster-secret"
+        yield f"a process at {hosts} failed to authenticate as a node in the last minute: check its cluster-secret"
 
 
 def visible_keys(keyspace: Keyspace) -> int:

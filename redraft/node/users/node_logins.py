@@ -45,12 +45,14 @@ class NodeLogins:
             if is_valid_login(key, nonce, proof):
                 self._proven[session] = key
                 return True
-        self.note_failure(session, NO_NODE)
+        if nonce:
+            self.note_failure(session, NO_NODE)
         return False
 
-    def made_with(self, key: bytes) -> list[Session]:
-        """The sessions that owe their rights to a key."""
-        return [each for each, proven in self._proven.items() if proven == key and each.user == NODE_USER_NAME]
+    def outdated(self) -> list[Session]:
+        """The sessions that owe their rights to a key that is no longer accepted."""
+        keys = self.key(), self._node.settings.cluster_secret_accepted
+        return [each for each, proven in self._proven.items() if proven not in keys and each.user == NODE_USER_NAME]
 
     def note_failure(self, session: Session, peer: NodeId) -> None:
         """Record a failed handshake, or with NO_NODE a failed login."""

@@ -47,9 +47,9 @@ class Revocation:
     def _check(self) -> None:
         node = self._node
         previous, self._accepted = self._accepted, node.settings.cluster_secret_accepted
-        if previous in (b"", self._accepted, node.settings.peer_key):
+        if previous in (b"", self._accepted) or (self._accepted and previous == node.settings.peer_key):
             return
-        for session in self._logins.made_with(previous):
+        for session in self._logins.outdated():
             self._close(session)
         inbound, nonce = node.network.inbound, node.process.secret_bytes(NONCE_BYTES)
         on_proofs = partial(self._on_proofs, inbound.linked_sessions(), nonce)
@@ -63,6 +63,7 @@ class Revocation:
             if not self._node.cluster.verify(_statement(peer, self._node.id, nonce), proofs.get(peer)):
                 kind = "gateway" if is_gateway(peer) else "node"
                 log.warning("disconnecting %s %d at %s: it proved no accepted secret", kind, peer, session.address)
+                self._node.network.routes.revoke(peer)
                 self._close(session)
 
     def _close(self, session: Session) -> None:

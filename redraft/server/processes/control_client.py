@@ -15,6 +15,7 @@ from redraft.errors import CommandError
 from redraft.node.base.shared_config import ConfigRequest, OnResult, PauseChange, SetConfig
 from redraft.server.processes.control_messages import (
     FD_VARIABLE,
+    Inherited,
     Message,
     MessageReader,
     Register,
@@ -55,9 +56,11 @@ class ControlClient:
         channel.set_inheritable(False)
         client = cls(channel, settings, on_pause)
         client.execute(Register())
+        if settings.inherited:
+            client.share_inherited()
         return client
 
-    def submit(self, request: ConfigRequest | Register | Stop | PauseChange, on_result: OnResult) -> None:
+    def submit(self, request: ConfigRequest | Register | Stop | PauseChange | Inherited, on_result: OnResult) -> None:
         """Start a request; `on_result` is called later. Raises CommandError."""
         if isinstance(request, SetConfig):
             # Values that cannot change may differ between processes, so they are checked here and not distributed.
@@ -73,6 +76,11 @@ class ControlClient:
         """Have the parent pass a change to the processes that are down or still starting."""
         if self._is_connected:
             self.submit(change, lambda _: None)
+
+    def share_inherited(self) -> None:
+        """Tell the parent the cluster's settings, which it needs for CONFIG REWRITE and for restarted processes."""
+        if self._is_connected:
+            self.submit(Inherited(self._settings.inherited), lambda _: None)
 
     def stop_all(self, *, flush: bool) -> bool:
         """Ask the parent to stop all processes. Returns False if it has exited."""

@@ -25,6 +25,12 @@ class Sources(msgspec.Struct, frozen=True, tag=True):
     acl_path: bytes = b""
 
 
+class Inherited(msgspec.Struct, frozen=True, tag=True):
+    """From a child: the values that it has taken from the cluster."""
+
+    values: dict[str, str]
+
+
 class Revert(msgspec.Struct, frozen=True, tag=True):
     """To a child: undo the last `SetConfig`, if it succeeded."""
 
@@ -46,7 +52,7 @@ class Result(msgspec.Struct, frozen=True, tag=True):
     """The error reply for the client; empty on success."""
 
 
-Message = SetConfig | RewriteConfig | Register | Sources | Revert | Ping | Stop | PauseChange | Result
+Message = SetConfig | RewriteConfig | Register | Sources | Inherited | Revert | Ping | Stop | PauseChange | Result
 _decoder = msgspec.json.Decoder(Message)
 
 

@@ -21,6 +21,7 @@ from redraft.config.sharing import SHARED
 from redraft.errors import CommandError
 from redraft.node.base.shared_config import PauseChange, RewriteConfig, SetConfig
 from redraft.server.processes.control_messages import (
+    Inherited,
     Message,
     MessageReader,
     Ping,
@@ -118,11 +119,6 @@ class ControlServer:
         options when it registers, since it would otherwise declare them as its own."""
         return self.settings.overrides([each for each in self._changed if each.name not in SHARED])
 
-    def _inherit(self, values: dict[str, str]) -> None:
-        changed = self.settings.pairs(self._changed)
-        self.settings.inherit(values)
-        self.settings.set_many(changed)
-
     async def ping(self) -> None:
         """Wait until every registered child has answered or exited."""
         for call in [channel.call(Ping()) for channel in self._registered]:
@@ -148,8 +144,9 @@ class ControlServer:
                                 with trio.move_on_after(STOP_NOTICE_SECONDS):
                                     await _broadcast(self._registered, request)
                                 self.stop_requested.set()
+                            case Inherited():
+                                self.settings.inherit(request.values)
                             case RewriteConfig():
-                                self._inherit(request.inherited)
                                 await trio.to_thread.run_sync(self.settings.rewrite, None, request.users)
                     except CommandError as error:
                         channel.send(failure(error))

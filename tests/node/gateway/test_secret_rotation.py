@@ -83,6 +83,14 @@ def test_the_last_step_disconnects_only_those_with_the_old_secret(fleet: Gateway
         greet(outdated, fleet[1])
 
 
+def test_clearing_the_accepted_secret_revokes_the_old_one_even_without_a_swap(fleet: GatewayFleet) -> None:
+    outdated = fleet.add_gateway()
+    for step in ((b"old", b"new"), (b"new", b"new"), (b"new", b"")):
+        configure(fleet[1], *step)
+        fleet.pass_time(200)
+    assert fleet.links[outdated, 1][1].session.killed
+
+
 def test_changing_only_the_secret_keeps_links_and_is_reported(fleet: GatewayFleet) -> None:
     gateway = fleet.add_gateway()
     for member in (1, 2):

@@ -136,6 +136,8 @@ def test_members_and_gateways_follow_the_settings_and_differences_are_reported()
     run(fleet, "CONFIG SET once-window 9", 2)
     assert "once-window differs: 6 at node 1,3, 9 at node 2" in json.loads(run(fleet, "REDRAFT OVERVIEW"))["warnings"]
     assert "own requirepass" in str(run(fleet, "REDRAFT CONFIGURE requirepass x"))
+    for name in ("databases", "enable-debug-command"):
+        assert "cannot change at run time" in str(run(fleet, f"REDRAFT UNCONFIGURE {name}"))
     assert run(fleet, "REDRAFT UNCONFIGURE once-window") == b"OK"
     fleet.pass_time(2 * RAFT_TICK_MS)
     assert fleet[2].settings.once_window == gateway.settings.once_window == 3600
