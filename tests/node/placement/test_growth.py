@@ -134,7 +134,8 @@ def test_members_and_gateways_follow_the_settings_and_differences_are_reported()
     fleet.pass_time(2 * RAFT_TICK_MS)
     assert [(each.settings.once_limit, each.settings.once_window) for each in (fleet[3], gateway)] == [(5, 6), (7, 6)]
     run(fleet, "CONFIG SET once-window 9", 2)
-    assert "once-window differs: 6 at node 1,3, 9 at node 2" in json.loads(run(fleet, "REDRAFT OVERVIEW"))["warnings"]
+    warning = json.loads(run(fleet, "REDRAFT OVERVIEW"))["warnings"][-1]
+    assert warning == "once-window differs: 6 at node 1,3 and gateway 10.0.0.99:6379, 9 at node 2"
     assert "own requirepass" in str(run(fleet, "REDRAFT CONFIGURE requirepass x"))
     for name in ("databases", "enable-debug-command"):
         assert "cannot change at run time" in str(run(fleet, f"REDRAFT UNCONFIGURE {name}"))
