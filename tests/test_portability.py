@@ -78,7 +78,7 @@ REVIEWED = {
     "Statistics, or not used by commands": {
         "common/addresses.py": ".isdecimal urllib", "common/clock.py": "time", "rdb/disk_join.py": "marshal sqlite3",
         "common/request_latency.py": "math.exp2 math.log2", "shard/error_counts.py": ".isprintable",
-        "shard/hot_keys.py": "statistics",
+        "shard/hot_keys.py": "statistics", "common/certificate_dates.py": "base64 datetime",
     },
 }  # fmt: skip
 """Each file's uses, under the reason why no replicated state or search result depends on the machine through them."""

@@ -80,6 +80,7 @@ def test_json_reports_the_actual_replica_count(
     nodes: int, shards: int, replicas: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(create, "create", Mock())
+    monkeypatch.setattr(create, "NodeClient", MagicMock())
     create.run(["create", *(f"127.0.0.1:{n + 1}" for n in range(nodes)), "--shards", str(shards), "--json"])
     assert json.loads(capsys.readouterr().out)["replicas"] == replicas
 
@@ -104,5 +105,13 @@ def test_the_hint_repeats_the_access_options_except_the_password(
     flags: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(create, "create", Mock())
+    monkeypatch.setattr(create, "NodeClient", MagicMock())
     create.run(shlex.split(f"create 127.0.0.1:1 --password secret{flags}"))
     assert capsys.readouterr().out.endswith(f"; try: redraft shards -a 127.0.0.1:1{flags}\n")
+
+
+@pytest.mark.parametrize(("requested", "placed"), [(None, 3), (5, 5)])
+def test_one_shard_with_the_recommended_settings_gets_the_requested_replicas(requested, placed):
+    node = Mock(return_value=[b"recommended", b"yes"])
+    assert create._replicas_of_one_shard(node, requested, 5) == placed
+    assert (node.call_args.args == ("REDRAFT", "CONFIGURE", "replicas", "5")) == bool(requested)
