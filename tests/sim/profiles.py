@@ -17,6 +17,7 @@ T = TypeVar("T")
 PROFILES: dict[str, dict[str, Any]] = {
     # The base of every seeded bug. Turn a new workload off here, so that the seeds that detect them stay valid.
     "core": {
+        "changes_replicas": False,
         "scenarios": False, "redis_8": False, "caching": False, "has_budgets": False, "copy_counts": (0, 3),
         "expiry_events": False, "search": False, "gateways": 0, "shared_keys": False,
         "upgrade_share": 0.2, "single_shard_upgrade_share": 0.0, "release_levels": (1, 18, 22),

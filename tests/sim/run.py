@@ -59,6 +59,7 @@ from sim.single_request import SingleRequest
 from sim.slot_chaos import SlotChaos
 from sim.streams import Stream
 from sim.swarm import draw_copies, draw_features, draw_shards, draw_slowdown
+from sim.switches import is_included
 from sim.trace import Trace
 from sim.transaction_chaos import TransactionChaos
 from sim.transaction_workload import TransactionWorkload
@@ -205,7 +206,8 @@ class Run:
         self.gateways = Gateways(self.cluster, features.gateways)
         if self.cluster.gateways:
             self.moves.append(self.gateways)
-        if parameter("changes_replicas", Random(f"{seed}/replicas").random() < 0.15):
+        changes_replicas = is_included("replica_counts", is_drawn=Random(f"{seed}/replicas").random() < 0.15)
+        if parameter("changes_replicas", changes_replicas):
             self.cluster.replica_counts = Random(f"{seed}/counts").choice(((2, 3, "all"), (3, 5), (1, 2, 3, "all")))
         if copies or self.cluster.replica_counts:
             self.moves.append(ReplicaChaos(self.cluster))
