@@ -13,7 +13,8 @@ from redraft.errors import UserError
 from redraft.levels import GATEWAYS, SHARDS
 from redraft.testing import wait_until
 from redraft.testing.launcher import REDRAFT, LoggedProcess, spawn
-from support.processes import START_SECONDS, free_port
+from redraft.testing.ports import free_port
+from support.processes import START_SECONDS
 
 ROOT = Path(__file__).resolve().parents[2]
 CACHE_BYTECODE = {"PYTHONDONTWRITEBYTECODE": ""}
