@@ -85,7 +85,11 @@ def set_(context: SessionContext, argv: list[bytes]) -> Any:
     if local != pairs:
         values, level = node.settings.parse_changes(pairs, free=sharing.CLUSTER_ONLY), node.config.metadata.level
         if not (local or context.in_transaction or node.is_gateway or level < CLUSTER_SETTINGS):
-            return node.placement.membership.commit(context.session, _as_change(node, values), None)
+            change = _as_change(node, values)
+            for name, text in change.settings.items():
+                if node.settings.declared.get(name, text) != text:
+                    raise CommandError(f"ERR this node's own configuration sets {name}; remove it there first")
+            return node.placement.membership.commit(context.session, change, None)
         # As for any fixed option, repeating the current value is allowed.
         for option in [each for each in values if each.name in sharing.CLUSTER_ONLY]:
             if values[option] != _current(node, option):

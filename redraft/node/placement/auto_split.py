@@ -115,8 +115,8 @@ class AutoSplit:
         node, table = self._node, self._node.config.metadata
         if len(table.nodes) < 2 or table.level < CLUSTER_SETTINGS or not node.settings.auto_rebalance:
             return False
-        if node.settings.scan_order == "key" and not node.is_sharded():  # that order needs a single shard
-            return False
+        if not node.is_sharded() and (node.settings.scan_order == "key" or node.settings.redirect == "moved"):
+            return False  # a second shard would end that order, or bring CROSSSLOT errors
         is_changing = self._is_measuring or table.leaving() or any(each.leaving for each in table.shards.values())
         return not is_changing and self._may_split() and all(map(node.network.members.is_reachable, table.nodes))
 
@@ -172,15 +172,14 @@ class AutoSplit:
         settings, table = node.settings, node.config.metadata
 
         def decide(figures: ShardFigures) -> str:
-            sizes = figures.sizes
-            if not {to, emptied} <= sizes.keys():
-                return ""
-            sizes[to] += sizes.pop(emptied)
+            sizes = figures.max_sizes | figures.sizes
+            sizes[to] = sizes.get(to, 0) + sizes.pop(emptied, 0)
             merged = structs.replace(table, shards={g: each for g, each in table.shards.items() if g != emptied})
             spreads = settings.auto_spread and settings.auto_rebalance
             if spreads and shard_to_split(merged, sizes, settings.auto_spread, figures.indivisible) == to:
                 return "auto-spread"
-            return "auto-split" if 0 < settings.auto_split < sizes[to] else ""
+            min_size = figures.sizes.get(to, 0) + figures.sizes.get(emptied, 0)
+            return "auto-split" if 0 < settings.auto_split < min_size else ""
 
         node.registry.timers.at(
             node.clock.monotonic_ns(), lambda: self._survey.ask(lambda found: on_done(decide(found)))

@@ -29,6 +29,8 @@ class ShardFigures(msgspec.Struct, array_like=True):
     """Commands per second, from all replicas."""
     indivisible: list[GroupId] = []
     """The shards that have most of their data in one slot."""
+    max_sizes: dict[GroupId, int] = {}
+    """Upper bounds for the shards that have a leader but are missing from `sizes`."""
 
 
 FIGURES = QueryKind("shard-figures", NoneType, ShardFigures)
@@ -50,6 +52,7 @@ class ShardSurvey:
             total = ShardFigures()
             for each in answers.values():
                 total.sizes |= each.sizes
+                total.max_sizes |= each.max_sizes
                 total.rates |= {group: total.rates.get(group, 0) + rate for group, rate in each.rates.items()}
                 total.indivisible += each.indivisible
             on_done(total)
@@ -66,6 +69,8 @@ class ShardSurvey:
                 size = found.sizes[group] = keyspace.memory_bytes()
                 if size / REMEASURE_FACTOR < self.indivisible.get(group, 0) < size * REMEASURE_FACTOR:
                     found.indivisible.append(group)
+            elif shard_ctx.is_effective_leader():
+                found.max_sizes[group] = keyspace.memory_bytes()
         return found
 
 

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from redraft.keyspace.keyspace import Keyspace
 from redraft.node.placement import auto_split
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.gateways import GatewayFleet
@@ -112,6 +113,24 @@ def test_data_spreads_while_clients_see_a_standalone_server(size, most_keys):
 @pytest.mark.parametrize(("size", "tag", "limit"), [(3, "", 5000), (4, "", "1mb"), (4, "{tag}", 5000)])
 def test_a_shard_stays_whole_if_a_split_gains_nothing(size, tag, limit):
     assert len(converge(cluster(size, tag, recommended="yes", auto_spread=limit)).shards) == 1
+
+
+def test_the_first_split_is_left_to_the_operator_if_it_would_bring_crossslot_errors():
+    fleet = cluster(4, recommended="yes", auto_spread=5000, redirect="moved")
+    assert len(converge(fleet).shards) == 1
+
+
+def test_a_merge_is_refused_while_migrated_keys_await_deletion(monkeypatch):
+    fleet = cluster(4, recommended="yes", auto_spread=5000)
+    converge(fleet)
+    monkeypatch.setattr(Keyspace, "hidden", lambda _: frozenset({0}))
+    assert "auto-spread would split" in str(run(fleet, "REDRAFT MERGE 1 2"))
+
+
+def test_config_set_is_refused_where_the_own_option_would_win():
+    fleet = cluster(1, recommended="yes")
+    assert "own configuration sets recommended" in str(run(fleet, "CONFIG SET recommended no"))
+    assert run(fleet, "CONFIG SET recommended yes") == b"OK"
 
 
 @pytest.mark.parametrize(("line", "shards"), [("GET k{}", 2), ("EVAL redis.call('GET',KEYS[1]) 1 k{}", 1)])
