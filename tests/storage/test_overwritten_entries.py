@@ -13,7 +13,7 @@ from msgspec import structs
 
 from redraft.cli.main import main
 from redraft.ids import FIRST_SHARD_GROUP as SHARD
-from redraft.raft.messages import Entry, EntryKind, HardState
+from redraft.raft.messages import BARRIER, Entry, EntryKind, HardState
 from redraft.storage.log_records import encode_entry, entry_key
 from redraft.storage.log_store import GroupUpdate, LogStore
 from redraft.storage.overwritten import find_overwritten
@@ -75,16 +75,35 @@ def test_uncommitted_entries_before_a_gap_are_dropped_only_if_a_peer_may_have_le
         assert find_overwritten(crashed, log, {}, replicated) == {SHARD: expected}
 
 
-def test_entries_that_a_missing_table_had_overwritten_are_discarded(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("kind", "data", "expected"),
+    [(EntryKind.NORMAL, b"", {1, 2, 4}), (EntryKind.NOOP, BARRIER, {1, 2, 4}), (EntryKind.NOOP, b"", {4})],
+    ids=["write", "barrier", "term start"],
+)
+def test_entries_that_a_missing_table_had_overwritten_are_discarded(tmp_path: Path, kind: EntryKind, data: bytes, expected: set[int]) -> None:
     with closing(LogStore(tmp_path / "log")) as store:
-        for batch in (entries(1, 1, 2, 3, 4), entries(2, 1, 2), entries(2, 3)):
+        lost = entries(2 if 1 in expected else 1, 1, 2)
+        for batch in (entries(1, 1, 2, 3, 4), lost, [Entry(3, 2, kind, data)]):
             store.write([GroupUpdate(SHARD, None, batch)])
             store.flush_memtables()
     sorted(store.path.glob("*.sst"))[1].unlink()
     for file in store.path.glob("*.log"):
         file.unlink()
     with open_log(store.path, tmp_path / "scratch")[0] as log:
-        assert find_overwritten(store.path, log, {}, {SHARD}) == {SHARD: {1, 2, 4}}
+        assert find_overwritten(store.path, log, {}, {SHARD}) == {SHARD: expected}
+
+
+@pytest.mark.parametrize(("data", "expected"), [(BARRIER, {2, 3}), (b"", set())], ids=["barrier", "term start"])
+def test_a_barrier_after_a_gap_shows_that_its_term_began_earlier(tmp_path: Path, data: bytes, expected: set[int]) -> None:
+    with closing(LogStore(tmp_path / "log")) as store:
+        store.write([GroupUpdate(SHARD, HardState(1, commit=1), entries(1, 1, 2, 3))])
+        lost = entries(2, 3, data=LOST) if expected else entries(1, 4, data=LOST)
+        store.write([GroupUpdate(SHARD, None, lost)])
+        store.write([GroupUpdate(SHARD, HardState(2, commit=4), [Entry(4, 2, EntryKind.NOOP, data)])])
+        store.sync()
+        crashed = crash_and_lose_write(store.path, tmp_path / "crashed")
+    with open_log(crashed, tmp_path / "scratch")[0] as log:
+        assert find_overwritten(crashed, log, {}, ()) == {SHARD: expected}
 
 
 def test_a_running_node_neither_serves_nor_copies_an_overwritten_entry(open_node: Callable[..., Any]) -> None:

@@ -9,6 +9,7 @@ import pytest
 from redraft.cluster.view import ClusterView
 from redraft.ids import NO_NODE
 from redraft.node.base.credentials import Cluster
+from redraft.node.peers.routes import DIRECT
 from redraft.node.status.cluster_view import gather_view
 from redraft.node.status.readiness import PartialReadiness, why_not_ready
 from redraft.node.transport.handshake import HandshakeError
@@ -81,6 +82,21 @@ def test_the_last_step_disconnects_only_those_with_the_old_secret(fleet: Gateway
     assert all(far.session.killed == (gateway is outdated) for (gateway, _), (_, far) in fleet.links.items())
     with pytest.raises(HandshakeError):
         greet(outdated, fleet[1])
+
+
+def test_both_links_of_a_member_with_the_old_secret_are_closed(fleet: GatewayFleet) -> None:
+    routes, inbound = fleet[1].node.network.routes, [greet(fleet[peer], fleet[1]) for peer in (2, 3)]
+    for peer in (2, 3):
+        routes.on_opened(peer, DIRECT)
+    for step in STEPS:
+        assert not any(map(routes.give_up_if_silent, (2, 3)))
+        for member in (1, 2):
+            configure(fleet[member], *step)
+        fleet.pass_time(100)
+    assert [each.session.killed for each in inbound] == [False, True]
+    assert [routes.give_up_if_silent(peer) for peer in (2, 3)] == [False, True]
+    routes.on_opened(3, DIRECT)
+    assert not routes.give_up_if_silent(3), "a new link has passed the handshake"
 
 
 def test_clearing_the_accepted_secret_revokes_the_old_one_even_without_a_swap(fleet: GatewayFleet) -> None:

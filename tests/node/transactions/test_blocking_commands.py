@@ -706,6 +706,24 @@ def test_a_waiter_is_served_while_a_crowd_restores_its_placeholders(moved):
     assert elements(clients) == [b"y"]
 
 
+def test_a_push_passes_a_crowd_that_has_long_waited_for_its_first_tries(monkeypatch):
+    fleet = sharded_fleet()
+    monkeypatch.setattr("redraft.node.transactions.blocking.admission.TRIES_PER_KEY", 2)
+    monkeypatch.setattr(fleet, "settle", fleet.tick_all)  # each message takes a heartbeat interval
+    for node in (2, 3):
+        block_together(fleet, [f"BLPOP {A} {{{B}}}{node}:{each} 0" for each in range(60)], node)
+    fleet.pass_time(6000)
+    pusher = connect(fleet, 2)
+    for _ in range(3):  # the first reserves the key, which starves the tries
+        pusher.ask(f"LPUSH {A} x")
+        for _ in range(60):
+            fleet.pass_time(RAFT_TICK_MS)
+            if replies := pusher.replies():
+                break
+        assert replies == [1]
+    assert len(shards(fleet)[0].keyspace.waiters) < 60, "most of the crowd is still arriving"
+
+
 def test_a_node_whose_try_is_slow_keeps_its_placeholders_for_longer():
     fleet = sharded_fleet()
     block(fleet, f"BLPOP {A} {B} 0", 3)
