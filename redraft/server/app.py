@@ -141,6 +141,8 @@ class App(BaseApp):
                 node.server.shared_config = self._control = ControlClient.register(
                     settings, node.clients.pause.catch_up
                 )
+                if self._control is not None:
+                    self._control.share_inherited(directory.identity.settings_version)
                 node.startup_gate.close()
                 node.sentinel.restore(read_view(directory.path), partial(write_view, directory.path))
                 if settings.sentinel_port:
@@ -278,7 +280,7 @@ class App(BaseApp):
 
     def _save_settings(self, directory: DataDirectory, values: dict[str, str], version: int) -> None:
         if self._control is not None:
-            self._control.share_inherited()
+            self._control.share_inherited(version)
         try:
             directory.set_identity(structs.replace(directory.identity, settings=values, settings_version=version))
         except StorageError as error:

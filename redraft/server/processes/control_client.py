@@ -56,8 +56,6 @@ class ControlClient:
         channel.set_inheritable(False)
         client = cls(channel, settings, on_pause)
         client.execute(Register())
-        if settings.inherited:
-            client.share_inherited()
         return client
 
     def submit(self, request: ConfigRequest | Register | Stop | PauseChange | Inherited, on_result: OnResult) -> None:
@@ -77,10 +75,10 @@ class ControlClient:
         if self._is_connected:
             self.submit(change, lambda _: None)
 
-    def share_inherited(self) -> None:
+    def share_inherited(self, version: int) -> None:
         """Tell the parent the cluster's settings, which it needs for CONFIG REWRITE and for restarted processes."""
         if self._is_connected:
-            self.submit(Inherited(self._settings.inherited), lambda _: None)
+            self.submit(Inherited(self._settings.inherited, version), lambda _: None)
 
     def stop_all(self, *, flush: bool) -> bool:
         """Ask the parent to stop all processes. Returns False if it has exited."""

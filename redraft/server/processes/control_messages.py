@@ -29,6 +29,8 @@ class Inherited(msgspec.Struct, frozen=True, tag=True):
     """From a child: the values that it has taken from the cluster."""
 
     values: dict[str, str]
+    version: int
+    """That of the metadata."""
 
 
 class Revert(msgspec.Struct, frozen=True, tag=True):

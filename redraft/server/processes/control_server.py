@@ -17,7 +17,7 @@ import trio
 
 from redraft.config.options import Option
 from redraft.config.settings import Settings
-from redraft.config.sharing import SHARED
+from redraft.config.sharing import AT_START, SHARED
 from redraft.errors import CommandError
 from redraft.node.base.shared_config import PauseChange, RewriteConfig, SetConfig
 from redraft.server.processes.control_messages import (
@@ -107,6 +107,8 @@ class ControlServer:
         self.settings = settings
         self._changed: dict[Option, None] = {}
         self._registered: list[_Channel] = []
+        self._inherited: dict[str, Inherited] = {}
+        """The last report of each child. A recovery may lower its version."""
         self._pauses: list[PauseChange] = []
         """The pauses that may still be active, oldest first."""
         self._unpaused_ns = 0
@@ -145,7 +147,7 @@ class ControlServer:
                                     await _broadcast(self._registered, request)
                                 self.stop_requested.set()
                             case Inherited():
-                                self.settings.inherit(request.values)
+                                self._inherit(channel, request)
                             case RewriteConfig():
                                 await trio.to_thread.run_sync(self.settings.rewrite, None, request.users)
                     except CommandError as error:
@@ -163,6 +165,13 @@ class ControlServer:
         for pause in self._pauses:
             await _broadcast([channel], pause)
         self._registered.append(channel)
+
+    def _inherit(self, channel: _Channel, report: Inherited) -> None:
+        """A restarted child replays changes that may precede a CONFIG SET. They must override it nowhere."""
+        self._inherited[channel.name] = report
+        self.settings.inherit(max(self._inherited.values(), key=lambda each: each.version).values)
+        if shared := [each for each in self._changed if each.name in SHARED and each.name not in AT_START]:
+            channel.call(SetConfig(self.settings.pairs(shared)))
 
     def _share_pause(self, change: PauseChange) -> None:
         """Changes from different children may arrive out of order."""

@@ -13,7 +13,7 @@ from redraft.config.settings import Settings
 from redraft.errors import CommandError
 from redraft.node.base.shared_config import SetConfig
 from redraft.server.processes.control_client import ControlClient
-from redraft.server.processes.control_messages import Register
+from redraft.server.processes.control_messages import Inherited, Register
 from redraft.server.processes.control_server import ControlServer
 
 CHANGE = SetConfig([(b"requirepass", b"new\xff"), (b"hz", b"20")])
@@ -27,7 +27,7 @@ class Child:
         self.settings = Settings()
         self.client = ControlClient(self.socket, self.settings, lambda _: None)
         self.stall = trio.CancelScope()
-        nursery.start_soon(server.serve, "p", trio.SocketStream(trio.socket.from_stdlib_socket(ours)), lambda: None)
+        nursery.start_soon(server.serve, f"p{ours.fileno()}", trio.SocketStream(trio.socket.from_stdlib_socket(ours)), lambda: None)
         nursery.start_soon(self._run)
 
     async def _run(self) -> None:
@@ -36,7 +36,7 @@ class Child:
                 await self.client.run(lambda: None)
             await trio.sleep_forever()
 
-    async def ask(self, request: SetConfig | Register) -> CommandError | None:
+    async def ask(self, request: SetConfig | Register | Inherited) -> CommandError | None:
         send, receive = trio.open_memory_channel[CommandError | None](1)
         self.client.submit(request, send.send_nowait)
         return await receive.receive()
@@ -57,6 +57,25 @@ async def test_a_loading_child_gets_the_change_when_it_registers(nursery: trio.N
     assert await late.ask(Register()) is None
     assert {child.settings.requirepass for child in (*children, late)} == {b"new\xff"}
     assert server.overrides() == 'requirepass "new\\xff"\nhz 20\n'
+
+
+async def test_a_child_that_replays_older_cluster_settings_keeps_a_later_config_set(nursery: trio.Nursery) -> None:
+    async def follow(child: Child, version: int) -> None:
+        child.settings.follow({"once-limit": str(version)})
+        assert await child.ask(Inherited(child.settings.inherited, version)) is None
+
+    server, children = await registered(nursery)
+    for child in children:
+        await follow(child, 6)
+    assert await children[0].ask(SetConfig([(b"once-limit", b"99")])) is None
+    children.append(late := Child(server, nursery))
+    assert await late.ask(Register()) is None
+    for version in (5, 6):
+        await follow(late, version)
+        assert {each.settings.once_limit for each in (server, *children)} == {99}
+    for child in children:
+        await follow(child, 7)
+    assert {each.settings.once_limit for each in (server, *children)} == {7}
 
 
 async def test_one_refusal_rolls_all_back(nursery: trio.Nursery) -> None:
