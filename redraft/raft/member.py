@@ -461,9 +461,11 @@ class RaftNode:
         return self._require_leader().propose(data, kind)
 
     def accepts_proposal(self, size_bytes: int) -> bool:
-        """Whether `propose` would append an entry of this size now."""
+        """Whether `propose` would append an entry of this size now. This is no input, so it schedules no work."""
+        if self.leader is None:
+            return False
         try:
-            self._require_leader().check_proposal(size_bytes)
+            self.leader.check_proposal(size_bytes)
         except RaftError:
             return False
         return True

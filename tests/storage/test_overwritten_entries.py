@@ -80,7 +80,9 @@ def test_uncommitted_entries_before_a_gap_are_dropped_only_if_a_peer_may_have_le
     [(EntryKind.NORMAL, b"", {1, 2, 4}), (EntryKind.NOOP, BARRIER, {1, 2, 4}), (EntryKind.NOOP, b"", {4})],
     ids=["write", "barrier", "term start"],
 )
-def test_entries_that_a_missing_table_had_overwritten_are_discarded(tmp_path: Path, kind: EntryKind, data: bytes, expected: set[int]) -> None:
+def test_entries_that_a_missing_table_had_overwritten_are_discarded(
+    tmp_path: Path, kind: EntryKind, data: bytes, expected: set[int]
+) -> None:
     with closing(LogStore(tmp_path / "log")) as store:
         lost = entries(2 if 1 in expected else 1, 1, 2)
         for batch in (entries(1, 1, 2, 3, 4), lost, [Entry(3, 2, kind, data)]):
@@ -94,7 +96,9 @@ def test_entries_that_a_missing_table_had_overwritten_are_discarded(tmp_path: Pa
 
 
 @pytest.mark.parametrize(("data", "expected"), [(BARRIER, {2, 3}), (b"", set())], ids=["barrier", "term start"])
-def test_a_barrier_after_a_gap_shows_that_its_term_began_earlier(tmp_path: Path, data: bytes, expected: set[int]) -> None:
+def test_a_barrier_after_a_gap_shows_that_its_term_began_earlier(
+    tmp_path: Path, data: bytes, expected: set[int]
+) -> None:
     with closing(LogStore(tmp_path / "log")) as store:
         store.write([GroupUpdate(SHARD, HardState(1, commit=1), entries(1, 1, 2, 3))])
         lost = entries(2, 3, data=LOST) if expected else entries(1, 4, data=LOST)

@@ -70,7 +70,7 @@ class DurabilityWaits:
         """Return the index of a barrier that follows an entry, proposing one if needed."""
         raft = self._raft
         if self._barrier < (raft.term, index):
-            if not raft.accepts_proposal(0):
+            if not raft.accepts_proposal(len(BARRIER)):
                 return _NO_BARRIER_YET
             self._barrier = raft.term, raft.propose(BARRIER, EntryKind.NOOP)
         return self._barrier[1]
@@ -121,7 +121,7 @@ class DurabilityWaits:
         if self._raft.leader is None:
             return
         for queue in [*self._queues.values()]:
-            while queue and queue[-1][0] == _NO_BARRIER_YET and self._raft.accepts_proposal(0):
+            while queue and queue[-1][0] == _NO_BARRIER_YET and self._raft.accepts_proposal(len(BARRIER)):
                 session, index = queue.pop()[2], self.barrier_after(self._raft.last_index)
                 self.wanted[session] = self.wanted[session]._replace(write_index=index)
                 insort(queue, (index, session.id, session))

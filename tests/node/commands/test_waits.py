@@ -7,6 +7,7 @@ from unittest import mock
 import pytest
 
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
+from redraft.raft.messages import BARRIER, EntryKind
 from redraft.shard.shard import FULL_BYTES
 from support.fleet import Fleet, deaf, say
 from support.processes import ReplyError
@@ -146,6 +147,23 @@ def test_waitaof_makes_the_replicas_fsync_and_counts_only_those_that_have(mode: 
     assert (client.replies(), raft.last_index) == ([[1, 2]], barrier)
 
 
+def test_a_barrier_waits_while_the_uncommitted_entries_are_exactly_at_their_limit() -> None:
+    limit = 1 << 20
+    fleet = Fleet(appendfsync="no", max_uncommitted_bytes=limit)
+    fleet.elect()
+    client, raft = fleet[1].connect(), fleet[1].node.shards[0].shard.raft
+    assert say(fleet, client, "SET k v") == [b"OK"]
+    fleet[2].hold = fleet[3].hold = True
+    raft.propose(bytes(limit), EntryKind.NOOP)
+    assert say(fleet, client, "WAITAOF 1 2 0") == []
+    with mock.patch.object(raft, "propose", wraps=raft.propose) as propose:
+        fleet[2].release()
+        fleet[3].release()
+        fleet.settle()
+    assert client.replies() == [[1, 2]]
+    propose.assert_called_once_with(BARRIER, EntryKind.NOOP)
+
+
 def test_waitaof_outlasts_a_leadership_transfer_that_fails() -> None:
     fleet = Fleet(appendfsync="no")
     fleet.elect()
@@ -154,6 +172,19 @@ def test_waitaof_outlasts_a_leadership_transfer_that_fails() -> None:
     with deaf(fleet[2].node.shards[0].shard.raft):
         say(fleet, fleet[1].connect(), "REDRAFT TRANSFER 2")
         assert say(fleet, client, "WAITAOF 1 1 0") == []
+        fleet.pass_time(6000)
+    assert client.replies() == [[1, 1]]
+
+
+def test_a_barrier_that_waits_for_room_is_proposed_after_a_failed_transfer() -> None:
+    fleet = Fleet(appendfsync="no")
+    fleet.elect()
+    client = fleet[1].connect()
+    say(fleet, client, "SET k v")
+    with deaf(fleet[2].node.shards[0].shard.raft):
+        with mock.patch.object(fleet[1].node.shards[0].shard.raft, "accepts_proposal", return_value=False):
+            assert say(fleet, client, "WAITAOF 1 1 0") == []
+            say(fleet, fleet[1].connect(), "REDRAFT TRANSFER 2")
         fleet.pass_time(6000)
     assert client.replies() == [[1, 1]]
 

@@ -27,7 +27,9 @@ class Child:
         self.settings = Settings()
         self.client = ControlClient(self.socket, self.settings, lambda _: None)
         self.stall = trio.CancelScope()
-        nursery.start_soon(server.serve, f"p{ours.fileno()}", trio.SocketStream(trio.socket.from_stdlib_socket(ours)), lambda: None)
+        nursery.start_soon(
+            server.serve, f"p{ours.fileno()}", trio.SocketStream(trio.socket.from_stdlib_socket(ours)), lambda: None
+        )
         nursery.start_soon(self._run)
 
     async def _run(self) -> None:
