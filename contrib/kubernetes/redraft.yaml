@@ -137,6 +137,8 @@ spec:
             - {name: CLUSTER, value: redraft}
             - {name: FOUNDERS, value: "3"}
             - {name: MEMBERS, value: "1=redraft-0.redraft-nodes:6379,2=redraft-1.redraft-nodes:6379,3=redraft-2.redraft-nodes:6379"}
+            - name: REDRAFT_REVISION  # lets the readiness probe tell an update from another restart
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['controller-revision-hash']"}}
             - name: ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             - name: PASSWORD

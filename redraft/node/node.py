@@ -83,6 +83,10 @@ class ServerHooks:
         """Sends RDB files (SYNC)."""
         self.shared_config: SharedConfig | None = None
         """Applies CONFIG SET to the sibling processes of `--processes`."""
+        self.was_ready = False
+        """Whether an earlier run was ready with the same revision of the deployment, so this start is no update."""
+        self.record_ready: Callable[[], None] = lambda: None
+        """Makes `was_ready` true for later runs."""
 
 
 class MigrationComponents:

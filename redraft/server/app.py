@@ -17,6 +17,7 @@ at that point.
 from __future__ import annotations
 
 import logging
+import os
 import threading
 import time
 from collections.abc import Callable
@@ -223,6 +224,10 @@ class App(BaseApp):
         )
         node.placement.settings.first_version = identity.settings_version
         node.placement.settings.save = partial(self._save_settings, directory)
+        revision = os.environ.get("REDRAFT_REVISION", "")
+        node.server.was_ready = bool(revision) and revision == identity.ready_revision
+        if revision != identity.ready_revision:
+            node.server.record_ready = partial(_save_revision, directory, revision)
         if identity.founding:
             others = [NodeId(number) for number in identity.first_voters if number != identity.node_id]
             node.network.bootstrap.begin(
@@ -347,6 +352,13 @@ class App(BaseApp):
         persistence.sync_if_needed()
         if (promises := node.network.state_loss.peer_watermarks.take_unsaved()) is not None:
             self._watermark_file.keep(promises)
+
+
+def _save_revision(directory: DataDirectory, revision: str) -> None:
+    try:
+        directory.set_identity(structs.replace(directory.identity, ready_revision=revision))
+    except StorageError as error:
+        log.warning("cannot save REDRAFT_REVISION, so the next start counts as an update: %s", error)
 
 
 def maybe_raise_format(node: Node, directory: DataDirectory, store: LogStore) -> None:

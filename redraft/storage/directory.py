@@ -91,6 +91,8 @@ class NodeIdentity(msgspec.Struct, frozen=True):
     settings: dict[str, str] = {}
     settings_version: int = 0
     """The values that the node last took from its cluster, and the metadata version that had them."""
+    ready_revision: str = ""
+    """The deployment's revision with which the node was last ready (`node.status.readiness`)."""
 
 
 class DataDirectory(LockedDirectory):

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 import redis
 
+from redraft.storage.directory import DataDirectory
 from support.certificates import Authority
 from support.http_harness import Answer, fetch
 from support.processes import START_SECONDS, Server, free_port
@@ -37,6 +38,17 @@ def test_a_server_serves_http_and_shuts_down_cleanly(start: Callable[..., Server
     idle.connect()
     assert server.stop() == 0
     idle.close()
+
+
+def test_the_first_successful_probe_records_the_revision(
+    start: Callable[..., Server], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("REDRAFT_REVISION", "db-1")
+    server = start("--http-port", "0", directory=tmp_path / "node")
+    assert fetch(server.wait_http_port(), "GET", "/readyz?shards=any").status == 200
+    server.kill()
+    with DataDirectory(tmp_path / "node") as directory:
+        assert directory.identity.ready_revision == "db-1"
 
 
 def test_a_port_in_use_is_reported_before_data_is_loaded(start: Callable[..., Server], tmp_path: Path) -> None:

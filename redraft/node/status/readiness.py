@@ -6,6 +6,7 @@ shutting down, without a leader or lagging far behind.
 
 from __future__ import annotations
 
+from redraft.cluster.records import ShardRecord
 from redraft.cluster.view import name_shards
 from redraft.cluster.view_assembly import MAX_LAG_ENTRIES, is_quorum
 from redraft.ids import NO_NODE, GroupId
@@ -15,6 +16,8 @@ from redraft.raft.messages import ConfState
 
 FREE_PERCENT = 10
 """A disk with less free space than this is reported as nearly full."""
+LOST_AFTER_MS = 30_000
+"""How long a restarted node tries to reach a shard's replicas before it takes the shard for lost."""
 
 # Each problem as said of one shard and of several.
 _LEADERLESS = ("has no leader that this node can reach", "have no leader that this node can reach")
@@ -31,20 +34,36 @@ class PartialReadiness:
 
     Kubernetes uses one probe both to route clients and to decide when to restart the next pod. So after a restart, the
     first success needs all shards: an update then waits for this node's replicas, and halts while a shard is lost.
+
+    No update waits for a node that has already been ready with its revision. It need not wait for a shard whose
+    majority is down, since those pods already exhaust the disruption budget.
     """
 
     def __init__(self, node: Node) -> None:
         """Call this when the node starts."""
         self._node = node
         self._needs_all_shards = not node.network.bootstrap.in_progress
+        self._has_succeeded = False
+        self._started_ms = node.running.now_ms()
 
     def probe(self) -> str:
         """Return the reason why the node should get no clients, or an empty string."""
         if self._node.is_gateway:
             return why_gateway_serves_nothing(self._node)
-        reason = why_not_ready(self._node, ignore_leaderless=not self._needs_all_shards and self._serves_some())
-        self._needs_all_shards &= bool(reason)
+        may_lack_shards = not self._needs_all_shards or (self._node.server.was_ready and self._lacks_only_lost_shards())
+        reason = why_not_ready(self._node, ignore_leaderless=may_lack_shards and self._serves_some())
+        if not reason and not self._has_succeeded:
+            self._needs_all_shards, self._has_succeeded = False, True
+            self._node.server.record_ready()
         return reason
+
+    def _lacks_only_lost_shards(self) -> bool:
+        node = self._node
+        if node.running.now_ms() - self._started_ms < LOST_AFTER_MS:
+            return False
+        leaderless = [each.shard.group for each in node.listed_shards() if not reaches_leader(node, each)]
+        records = map(node.config.metadata.shards.get, leaderless)
+        return all(each is not None and not _reaches_quorum(node, each) for each in records)
 
     def _serves_some(self) -> bool:
         # The smaller side of a partition must count as unavailable, or a disruption budget would allow an eviction.
@@ -93,11 +112,13 @@ def reaches_leader(node: Node, shard_ctx: ShardContext) -> bool:
     record = node.config.metadata.shards.get(shard.group)
     if leader == NO_NODE or record is None or shard.raft.conf.has(node.id):
         return leader != NO_NODE
+    return node.network.members.is_reachable(leader) and _reaches_quorum(node, record)
+
+
+def _reaches_quorum(node: Node, record: ShardRecord) -> bool:
     holders = (*record.replicas, *record.leaving)
     reachable = [*filter(node.network.members.is_reachable, holders)]
-    return node.network.members.is_reachable(leader) and any(
-        is_quorum(ConfState(voters=voters), reachable) for voters in (record.replicas, holders)
-    )
+    return any(is_quorum(ConfState(voters=voters), reachable) for voters in (record.replicas, holders))
 
 
 def local_lag(shard_ctx: ShardContext) -> int:

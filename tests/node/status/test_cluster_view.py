@@ -7,8 +7,9 @@ from unittest import mock
 import pytest
 
 from redraft.cluster.view import ReplicaState, decode_view
+from redraft.ids import NO_NODE
 from redraft.node.status.metrics import scrape
-from redraft.node.status.readiness import PartialReadiness, why_not_ready
+from redraft.node.status.readiness import LOST_AFTER_MS, PartialReadiness, why_not_ready
 from support.fleet import Fleet
 from support.overview import KEYS, PLACEMENT, ask, spread_fleet, view_at
 from support.shards import FourShardWorld
@@ -144,3 +145,22 @@ def test_lost_shards_leave_a_running_node_partly_ready_but_not_a_restarted_one(f
     fleet.start(3)
     fleet.pass_time(5000)
     assert restarted.probe() == ""
+
+
+def test_a_restart_that_is_no_update_waits_for_all_shards_that_have_a_majority(fleet: Fleet) -> None:
+    for each in (2, 3, 4):
+        fleet.kill(each)
+    fleet.start(2)
+    node = fleet[2].node
+    node.server.was_ready, node.server.record_ready = True, (record := mock.Mock())
+    readiness, lost = PartialReadiness(node), "shards 3-4 have no leader that this node can reach"
+    fleet.pass_time(LOST_AFTER_MS - 1000)
+    assert readiness.probe() == lost
+    fleet.pass_time(2000)
+    with mock.patch.object(node.server, "was_ready", new=False):
+        assert readiness.probe() == lost
+    with mock.patch.object(node.shards[1].redirect, "reachable_leader", return_value=NO_NODE):
+        assert readiness.probe().startswith("shards 2-4 have no leader")
+    record.assert_not_called()
+    assert (readiness.probe(), readiness.probe(), why_not_ready(node)) == ("", "", lost)
+    record.assert_called_once()

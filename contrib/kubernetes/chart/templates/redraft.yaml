@@ -208,6 +208,8 @@ spec:
             - {name: CLUSTER, value: {{ $name }}}
             - {name: FOUNDERS, value: "{{ .Values.founders }}"}
             - {name: MEMBERS, value: "{{ join "," $members }}"}
+            - name: REDRAFT_REVISION  # lets the readiness probe tell an update from another restart
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['controller-revision-hash']"}}
             - name: ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['{{ $zoneLabel }}']"}}
             {{- if $zones.lookup }}
