@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from redraft.cluster.reports import NodeReport
-from redraft.config.sharing import MEMBERS_ONLY
+from redraft.config.options import BY_NAME
+from redraft.config.sharing import MEMBERS_ONLY, encode
 from redraft.ids import is_gateway
 
 
@@ -36,9 +37,15 @@ def setting_differences(reports: Sequence[NodeReport]) -> Iterator[str]:
         by_value: dict[str, list[NodeReport]] = {}
         for each in reports:
             if each.settings is not None and not (is_gateway(each.id) and name in exempt):
-                by_value.setdefault(each.settings.get(name, "the default"), []).append(each)
+                by_value.setdefault(each.settings.get(name, _built_in_default(name)), []).append(each)
         if len(by_value) > 1:
             yield f"{name} differs: " + ", ".join(f"{value} at {name_reporters(at)}" for value, at in by_value.items())
+
+
+def _built_in_default(name: str) -> str:
+    """The value that a report leaves out. The cluster's default may be another, and a later version's is unknown."""
+    option = BY_NAME.get(name)
+    return (encode({option: option.default_value}).get(name) if option else None) or "the built-in default"
 
 
 def secret_warnings(reports: Sequence[NodeReport]) -> Iterator[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from redraft.cluster.reports import NodeReport
-from redraft.cluster.view import ReplicaState, ShardSummary
+from redraft.cluster.view import NodeSummary, ReplicaState, ShardSummary
 from redraft.common.plural import counted
 from redraft.ids import NodeId
 
@@ -14,10 +14,12 @@ _VOTING = (ReplicaState.OK, ReplicaState.LAGGING, ReplicaState.SNAPSHOT)
 _SET_REPLICAS = f"redraft config set replicas {TOLERANT_REPLICAS}"
 
 
-def tolerated_failures(shards: list[ShardSummary]) -> int:
-    """How many more nodes, whichever they are, may fail before some shard loses its majority."""
+def tolerated_failures(shards: list[ShardSummary], nodes: list[NodeSummary]) -> int:
+    """How many more nodes, whichever they are, may fail before a shard or the metadata group loses its majority."""
     voters = [[each.state in _VOTING for each in shard.replicas if each.is_voter] for shard in shards]
-    return max(0, min([sum(each) - len(each) // 2 - 1 for each in voters], default=0))
+    members = [each for each in nodes if each.member.role not in ("learner", "joining")]
+    voters.append([each.is_up and not (each.member.stall or each.member.amnesiac) for each in members])
+    return max(0, min([sum(each) - len(each) // 2 - 1 for each in voters]))
 
 
 def describe_tolerance(failures: int) -> str:

@@ -68,7 +68,7 @@ def assemble_view(origin: NodeId, reports: Mapping[NodeId, NodeReport], presumed
         ],
         gateways=[*map(GatewaySummary.of, gateways)],
         gateway_latency={each.id: each.usage.latency for each in gateways if each.usage},
-        tolerated_failures=tolerated_failures(shards),
+        tolerated_failures=tolerated_failures(shards, nodes),
         notes=[*growth_notes(reports[origin], len(nodes), zones)],
     )
 

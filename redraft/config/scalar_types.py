@@ -139,7 +139,10 @@ class IntOrAuto(Int):
     word: str = "auto"
 
     def parse_word(self, word: str) -> int:
-        return 0 if word.lower() == self.word else super().parse_word(word)
+        try:
+            return 0 if word.lower() == self.word else super().parse_word(word)
+        except OptionError as error:
+            raise OptionError(f"{error}; '{self.word}' is also valid") from None
 
     def show(self, value: int) -> str:
         return str(value) if value else self.word

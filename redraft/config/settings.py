@@ -332,9 +332,11 @@ class Settings:
 
     def _new_defaults(self, inherited: dict[str, str]) -> dict[Option, Any]:
         old, new = self._defaults, sharing.defaults_for(self.own, inherited, is_gateway=self.is_gateway)
+        removed = self.inherited.keys() - inherited.keys()
+        restored = {each: value for each, value in self.own.items() if each.name in removed}
         self.inherited, self._defaults = inherited, new
         changed = [each for each in old | new if old.get(each) != new.get(each) and each not in self.own]
-        return {each: new.get(each, each.default_value) for each in changed}
+        return restored | {each: new.get(each, each.default_value) for each in changed}
 
     def shared_values(self) -> dict[str, str]:
         """The shared options that differ from their defaults, for comparing nodes. New command names are secret."""

@@ -74,3 +74,8 @@ def defaults_for(own: Mapping[Option, Any], of_cluster: Mapping[str, str], *, is
     elif own.get(_REDIRECT, found.get(_REDIRECT)) == "moved":
         found.pop(_ADVERTISE, None)
     return {option: value for option, value in found.items() if option not in own}
+
+
+def with_defaults(of_cluster: Mapping[str, str]) -> dict[str, str]:
+    """Return all shared options as a member has them that sets none itself."""
+    return encode({each: each.default_value for each in OPTIONS} | defaults_for({}, of_cluster, is_gateway=False))

@@ -223,6 +223,7 @@ class App(BaseApp):
             structs.replace(directory.identity, outdated=True)
         )
         node.placement.settings.first_version = identity.settings_version
+        node.placement.settings.is_founder = identity.founding
         node.placement.settings.save = partial(self._save_settings, directory)
         revision = os.environ.get("REDRAFT_REVISION", "")
         node.server.was_ready = bool(revision) and revision == identity.ready_revision

@@ -73,10 +73,10 @@ class Node:
     def _wait_listening(self) -> None:
         self._run.wait_printed("Ready to accept connections", "did not start")
 
-    def _ask(self, subcommand: str) -> Any:
+    def _ask(self, *words: str) -> Any:
         """Send a REDRAFT subcommand, logged in with the cluster's secret, since a test may change the users."""
         with NodeClient(self.address, self._credentials) as client:
-            return client("REDRAFT", subcommand)
+            return client("REDRAFT", *words)
 
     def _leaders(self) -> dict[int, int | None]:
         return {shard["id"]: shard["leader-id"] for shard in maps(self._ask("SHARDS"))}
@@ -132,8 +132,21 @@ class Cluster:
             )
         )
 
+    def _set_replicas(self, count: int) -> None:
+        """The server's option alone would leave a single shard on all nodes."""
+        first = self.nodes[0]
+        for words in (("CONFIGURE", "replicas", str(count)), ("REBALANCE",)):
+            first._run.expect(
+                partial(_succeeds, first, words), f"did not apply replicas {count}", ignoring=(UserError,)
+            )
+        self._wait_ready(self.nodes)
+
     def _running(self) -> dict[int, Node]:
         return {number: each for number, each in enumerate(self.nodes, 1) if each.is_running}
+
+
+def _succeeds(node: Node, words: Sequence[str]) -> bool:
+    return node._ask(*words) is not None
 
 
 @contextmanager
@@ -175,6 +188,8 @@ def cluster(
         members = local.member_children(path, plan, settings, words)
         running = Cluster(list(map(start, members, plan.ports)))
         running._wait_ready(running.nodes)
+        if "--replicas" in words and settings.replicas and settings.initial_shards == 1:
+            running._set_replicas(settings.replicas)
         if gateway:
             port = free_port()
             running.gateway = start(local.gateway_child(port, members, settings, secret), port)
@@ -185,18 +200,22 @@ def cluster(
 @contextmanager
 def node(*, directory: str | os.PathLike[str] | None = None, **options: object) -> Iterator[Node]:
     """Run a single new node, and kill it on exit. Arguments and errors are those of `cluster`."""
+    if options.pop("gateway", False) or "size" in options:
+        raise ValueError("a single node has no gateway or size; use cluster(), as in cluster(1, gateway=True)")
     with cluster(1, gateway=False, directory=directory, **options) as running:
         yield running.nodes[0]
 
 
 def _option_words(options: Mapping[str, object], reserved: Sequence[str]) -> list[str]:
-    """Convert keyword arguments to a command line. Raises ValueError.
+    """Convert keyword arguments to a command line, without those that are None. Raises ValueError.
 
     >>> _option_words({"initial_shards": 4, "recommended": True, "user": ["app", "on"]}, ())
     ['--initial-shards', '4', '--recommended', 'yes', '--user', 'app', 'on']
     """
     words = []
     for keyword, value in options.items():
+        if value is None:
+            continue
         if (name := keyword.replace("_", "-").lower()) in reserved:
             raise ValueError(f"redraft.testing controls the option {name}; remove it")
         if isinstance(value, bool):

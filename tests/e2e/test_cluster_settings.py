@@ -11,9 +11,9 @@ from support.real_cluster import eventually
 
 @pytest.fixture
 def start(tmp_path):
-    def start(name, *options):
+    def start(name, *options, **more):
         port = ports.setdefault(name, free_port())
-        server = Server(tmp_path / name, "--port", str(port), "--cluster-secret", "s", *options)
+        server = Server(tmp_path / name, "--port", str(port), "--cluster-secret", "s", *options, **more)
         stack.callback(server.kill)
         return server.wait_ready()
 
@@ -26,19 +26,29 @@ def setting(server, name):
     return Connection(server.port)("CONFIG", "GET", name)[1].decode()
 
 
-def test_a_joining_node_and_a_gateway_need_only_an_address_and_the_secret(start):
-    first = start("a", "--recommended", "--bootstrap", "--databases", "32", "--rename-command", "keys", "")
+def test_a_joining_node_and_a_gateway_need_only_an_address_and_the_secret(start, tmp_path):
+    files = [tmp_path / "a.conf", tmp_path / "b.conf"]
+    for file in files:
+        file.touch()
+    first = start(
+        "a", "--recommended", "--bootstrap", "--databases", "32", "--rename-command", "keys", "", config=files[0]
+    )
     address = f"127.0.0.1:{first.port}"
-    joined, gateway = start("b", "--join", address, "--once-limit", "7"), start("g", "--gateway", address)
+    joined = start("b", "--join", address, "--once-limit", "7", config=files[1])
+    gateway = start("g", "--gateway", address)
     for each in (joined, gateway):
         assert (setting(each, "advertise-cluster"), setting(each, "databases")) == ("no", "32")
         assert "unknown command" in str(Connection(each.port)("KEYS", "*"))
     eventually(lambda: "once-limit differs" in redraft("health", "-a", address)[1])
+    joined.wait_printed("own once-limit overrides")
+    assert redraft("rebalance", "--dry-run", "-a", f"127.0.0.1:{gateway.port}")[0] == 0
     eventually(lambda: "configuration of node 2" in redraft("config", "set", "once-limit", 5, "-a", address)[1])
     assert redraft("config", "set", "replicas", 1, "once-window", 9, "-a", address)[0] == 0
     eventually(lambda: setting(gateway, "once-window") == "9" and setting(joined, "replicas") == "1")
     assert redraft("config", "unset", "once-limit", "-a", address)[0] == 0
-    eventually(lambda: setting(gateway, "once-limit") == "1000000")
+    eventually(lambda: setting(gateway, "once-limit") == "1000000" and setting(joined, "once-limit") == "7")
+    assert redraft("config", "set", "auto-spread", "2mb", "timeout", 99, "--rewrite", "-a", address)[0] == 0
+    assert all("timeout 99" in each.read_text() and "auto-spread" not in each.read_text() for each in files)
     first.kill()
     joined.kill()
     alone = start("b")

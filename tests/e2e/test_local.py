@@ -16,6 +16,7 @@ import pytest
 import redis
 
 from redraft.testing.launcher import PipedProcess, spawn_piped
+from support.command_line import redraft
 from support.processes import Connection, free_port, run_redraft
 from support.real_cluster import eventually, insist
 
@@ -118,6 +119,8 @@ def test_a_client_of_the_gateway_survives_the_leader(local: Callable[..., Local]
     leader = json.loads(connection("REDRAFT", "OVERVIEW"))["shards"][0]["leader"]
     os.kill(cluster.pids[f"n{leader}"], signal.SIGKILL)
     assert connection("INCR", "n") == 2
+    status, output = redraft("config", "set", "replicas", "all", "-a", f"127.0.0.1:{port}")
+    assert (status, output.count("changed"), output.count("pending")) == (0, 2, 1), output
 
 
 def test_the_command_exits_when_all_nodes_have_died(local: Callable[..., Local]) -> None:

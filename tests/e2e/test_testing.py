@@ -138,3 +138,15 @@ def test_polling_returns_the_result_or_names_the_ignored_error():
     with pytest.raises(TimeoutError, match="no item after 0 s") as raised:
         testing.wait_until([].pop, "no item", 0, ignoring=(IndexError,))
     assert isinstance(raised.value.__cause__, IndexError)
+
+
+@pytest.mark.parametrize("recommended", [None, True])
+def test_a_single_shard_gets_the_requested_replicas(recommended):
+    with testing.cluster(2, replicas=1, requirepass=None, recommended=recommended) as cluster:
+        assert redis.Redis("127.0.0.1", port=cluster.nodes[0].port).config_get("replicas") == {"replicas": "1"}
+        assert not any("using replicas 3" in each.log.read_text() for each in cluster.nodes)
+
+
+def test_a_single_node_has_no_gateway():
+    with pytest.raises(ValueError, match="use cluster"), testing.node(gateway=True):
+        pass

@@ -142,13 +142,13 @@ class MemoryObjects(Objects):
 class Archiver(Reporter):
     """The real `BackupScheduler`, whose background tasks run when the test says so."""
 
-    def __init__(self, cluster: FakeCluster, objects: Objects, keep: int = 0) -> None:
+    def __init__(self, cluster: FakeCluster, objects: Objects, keep: int = 0, grace_seconds: float = 0) -> None:
         self.cluster, self.store = cluster, Store(objects)
         self.until_ms, self.trouble, self.gaps, self._seconds = 0, "", list[str](), 0.0
         self._tasks: list[tuple[Callable[[], None], Future[None]]] = []
         self.scheduler = BackupScheduler(
             self.store, cluster, BackupWriter(cluster, self.store), self, keep=keep, spawn=self._spawn,
-            clock=lambda: self._seconds,
+            clock=lambda: self._seconds, grace_seconds=grace_seconds,
         )  # fmt: skip
 
     def _spawn(self, task: Callable[[], None]) -> Future[None]:

@@ -24,7 +24,7 @@ from redraft.cli.backup.pruning import prune
 from redraft.cli.backup.records import Backup, Head
 from redraft.cli.backup.source import GapError, Source
 from redraft.cli.backup.store import IncompatibleError, Store, head_key
-from redraft.errors import RedraftError
+from redraft.errors import RedraftError, UserError
 
 ROUND_SECONDS = 1.0
 MAX_BACKOFF_SECONDS = 8.0
@@ -52,7 +52,7 @@ class Reporter(Protocol):
         """The archive has a gap, within which no time can be restored."""
 
     def on_waiting(self, message: str) -> None:
-        """A round has failed and will be retried."""
+        """A round has failed and will be retried. `message` is empty during the grace period."""
 
 
 def in_thread(task: Callable[[], None]) -> Future[None]:
@@ -81,6 +81,24 @@ class _Chain:
         self.is_abandoned = False
 
 
+class _Failures:
+    """Consecutive failures of one activity. A split, a replica move or an election causes a few."""
+
+    def __init__(self, grace_seconds: float) -> None:
+        self._grace_seconds = grace_seconds
+        self._since: float | None = None
+
+    def add(self, error: RedraftError, now: float) -> str:
+        """Return the message to report; empty while the cluster may only be changing."""
+        self._since = now if self._since is None else self._since
+        is_from_cluster = isinstance(error, UserError) and not isinstance(error, StoreError)
+        return "" if is_from_cluster and now - self._since < self._grace_seconds else str(error)
+
+    def clear(self) -> None:
+        """Record a success."""
+        self._since = None
+
+
 class BackupScheduler:
     """Takes backups of a cluster and archives its logs. `source` must not be the one that `writer` uses."""
 
@@ -92,10 +110,12 @@ class BackupScheduler:
         reporter: Reporter,
         *,
         keep: int,
+        grace_seconds: float = 0,
         spawn: Callable[[Callable[[], None]], Future[None]] = in_thread,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`keep` is the number of backups to keep, 0 for all."""
+        """`keep` is the number of backups to keep, 0 for all. A failure to read from the cluster is reported once it
+        has lasted `grace_seconds`."""
         self._store, self._source, self._writer, self._reporter = store, source, writer, reporter
         self._keep, self._spawn, self._clock = keep, spawn, clock
         self._lock, self._pacer = ExitStack(), CutPacer(clock)
@@ -105,6 +125,7 @@ class BackupScheduler:
         self._task: tuple[_Chain, Future[None]] | None = None
         self._task_due = self._task_backoff = self._backoff = 0.0
         self._trouble = ""
+        self._round_failures, self._task_failures = _Failures(grace_seconds), _Failures(grace_seconds)
 
     def take(self) -> None:
         """Take one backup and prune. Raises UserError, CorruptDataError."""
@@ -139,10 +160,11 @@ class BackupScheduler:
                 self._source.disconnect()
             if not self._has_started or isinstance(error, IncompatibleError | InUseError):
                 raise
-            self._reporter.on_waiting(str(error))
+            self._reporter.on_waiting(self._round_failures.add(error, began))
             self._backoff = min(2 * self._backoff or ROUND_SECONDS / 4, MAX_BACKOFF_SECONDS)
             return self._backoff if isinstance(error, StoreError) else min(self._backoff, ROUND_SECONDS)
         self._backoff = 0
+        self._round_failures.clear()
         is_due = chain.backup is None or time.time() >= chain.backup.taken_ms / 1000 + every_seconds
         if self._task is None and (self._clock() >= self._task_due or (is_due and not self._task_backoff)):
             self._task = chain, self._spawn(partial(self._maintain, chain, is_due))
@@ -213,9 +235,11 @@ class BackupScheduler:
             raise
         except RedraftError as error:
             self._task_backoff = min(2 * self._task_backoff or ROUND_SECONDS, MAX_TASK_BACKOFF_SECONDS)
-            self._trouble, self._task_due = str(error), self._clock() + self._task_backoff
+            self._trouble = self._task_failures.add(error, self._clock()) or self._trouble
+            self._task_due = self._clock() + self._task_backoff
         else:
             self._trouble, self._task_backoff = "", 0
+            self._task_failures.clear()
 
     def _maintain(self, chain: _Chain, is_backup_due: bool) -> None:
         """The background task. Old backups are pruned only after the newest has passed the audit."""

@@ -28,6 +28,8 @@ from redraft.server.sidecars.archiver_ipc import LENGTH, ArchiverConfig, Archive
 DAY_SECONDS = 24 * 3600
 RETRY_TIMEOUT_SECONDS = 10.0
 """How long the previous leader may take to stop its archiver."""
+CHANGE_GRACE_SECONDS = 15.0
+"""How long a shard may be unreadable, as during a split or a replica move, before archiving counts as failing."""
 SHUTDOWN_GRACE_SECONDS = 2.0
 """The grace period for a clean shutdown, after which the process exits immediately."""
 
@@ -85,7 +87,12 @@ def _archive(store: Store, orders: ArchiverConfig) -> None:
     password, tls = orders.password.decode(errors="surrogateescape"), _ServerTls(orders) if orders.tls else None
     connector = Connector(orders.address, Credentials("", password, orders.node_key), tls)
     scheduler = BackupScheduler(
-        store, Source(connector), BackupWriter(Source(connector), store), _Reporter(), keep=orders.keep
+        store,
+        Source(connector),
+        BackupWriter(Source(connector), store),
+        _Reporter(),
+        keep=orders.keep,
+        grace_seconds=CHANGE_GRACE_SECONDS,
     )
     began = time.monotonic()
     while True:

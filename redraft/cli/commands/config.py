@@ -30,7 +30,7 @@ from redraft.config.file import quote
 from redraft.config.options import BY_NAME
 from redraft.config.scalar_types import Secret
 from redraft.config.sharing import CLUSTER_ONLY, SHARED
-from redraft.errors import EXIT_REFUSED, UserError
+from redraft.errors import EXIT_REFUSED, EXIT_UNREACHABLE, UserError
 
 EXIT_INCOMPLETE = 1
 PER_NODE = frozenset({
@@ -47,6 +47,7 @@ class Outcome(StrEnum):
 
     UNCHANGED = "unchanged"
     CHANGED = "changed"
+    PENDING = "pending"
     SAVED = "saved"
     REVERTED = "reverted"
     UNKNOWN = "unknown"
@@ -226,7 +227,8 @@ def _set(members: list[Member], options: argparse.Namespace) -> int:
         for member in members:
             member.error = None
         outcome = _store(targets[0], changes, is_saved=False)
-        outcomes = dict.fromkeys(outcomes, outcome)
+        elsewhere = Outcome.PENDING if outcome is Outcome.CHANGED else outcome
+        outcomes = {node: outcome if node in previous else elsewhere for node in outcomes}
         status = EXIT_REFUSED if outcome is Outcome.UNCHANGED else EXIT_INCOMPLETE
     elif len(targets) < len(members) and not options.skip_unreachable:
         failure = next(member.error for member in members if member.error)
@@ -235,10 +237,10 @@ def _set(members: list[Member], options: argparse.Namespace) -> int:
     else:
         outcomes |= _apply(targets, local, previous)
         is_applied = not any(member.error for member in targets)
+        is_stored = is_applied and _store(targets[0], changes, is_saved=options.rewrite) is Outcome.CHANGED
         if options.rewrite and is_applied:
-            outcomes |= {member.id: Outcome.SAVED for member in targets if member.call("CONFIG", "REWRITE")}
-        if is_applied:
-            _store(targets[0], changes, is_saved=options.rewrite)
+            stored = _shared(changes) if is_stored else {}
+            outcomes |= {member.id: Outcome.SAVED for member in targets if _rewrite(member, stored)}
         status = EXIT_REFUSED if {*outcomes.values()} <= {Outcome.UNCHANGED, Outcome.REVERTED} else EXIT_INCOMPLETE
     names, outdated = {_canonical(name) for name, _ in changes}, []
     if names & {*SECRETS, "requirepass"} and {*outcomes.values()} & {Outcome.CHANGED, Outcome.SAVED}:
@@ -267,15 +269,29 @@ def _canonical(name: str) -> str:
     return BY_NAME[name.lower()].name if name.lower() in BY_NAME else name
 
 
+def _shared(changes: list[tuple[str, str]]) -> dict[str, str]:
+    return {_canonical(name): value for name, value in changes if _canonical(name) in {*SHARED, *CLUSTER_ONLY}}
+
+
+def _rewrite(member: Member, stored: dict[str, str]) -> bool:
+    """Save a node's file. It would write the `stored` values as its own unless it knows that the cluster has them,
+    which it does once it has repeated the change."""
+    if stored and member.call("REDRAFT", "CONFIGURE", *chain.from_iterable(stored.items())) is None:
+        return False
+    return bool(member.call("CONFIG", "REWRITE"))
+
+
 def _store(member: Member, changes: list[tuple[str, str]], *, is_saved: bool) -> Outcome:
     """Store the shared settings in the cluster. A failure is the member's error, unless all of them are in effect."""
-    shared = {_canonical(name): value for name, value in changes if _canonical(name) in {*SHARED, *CLUSTER_ONLY}}
+    shared = _shared(changes)
     if not shared or member.client is None:
         return Outcome.UNCHANGED
     try:
         overriding = pairs(member.client("REDRAFT", "CONFIGURE", *chain.from_iterable(shared.items())))
     except UserError as error:
-        if shared.keys() & CLUSTER_ONLY:
+        if is_saved and error.exit_code == EXIT_UNREACHABLE:
+            member.error, member.client = error, None  # a late reply would be taken for that of CONFIG REWRITE
+        elif shared.keys() & CLUSTER_ONLY:
             member.error = error
         else:
             _warn(f"the change may not be stored in the cluster, so repeat it before nodes restart or join: {error}")

@@ -43,13 +43,15 @@ FIRST_PORT, GATEWAY_PORT = 7001, 6379
 MAX_NODES = 99
 
 
-class Plan(msgspec.Struct, frozen=True):
+class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
     """The persistent configuration of a local cluster."""
 
     ports: list[int]
     """The ports of node 1, node 2 and so on."""
     secret: str
     """The nodes' cluster-secret; empty if they join a cluster, which has its own."""
+    gateway: int | None = None
+    """The gateway's port, if there is one."""
 
 
 def build_parser() -> Parser:
@@ -72,10 +74,12 @@ def build_parser() -> Parser:
             f"{FIRST_PORT})"
         ),
     )  # fmt: skip
-    parser.add_argument(
+    gateway = parser.add_mutually_exclusive_group()
+    gateway.add_argument(
         "--gateway", type=int, nargs="?", const=GATEWAY_PORT, metavar="PORT",
         help=f"also run a gateway, which hides failovers from clients; 0 picks a free port (default: {GATEWAY_PORT})",
     )  # fmt: skip
+    gateway.add_argument("--no-gateway", action="store_true", help="drop the gateway, which a restart otherwise keeps")
     parser.add_argument("--recommended", action="store_true", help="give the cluster the recommended settings")
     parser.add_argument("options", nargs="*", metavar="-- OPTION", help="options of `redraft server` for every node")
     return parser
@@ -102,15 +106,16 @@ def run(arguments: list[str]) -> int:
             make_directory(path)
             _check_complete(path, options.nodes)
             lock = stack.enter_context(supervisor_lock(path))
+            if options.gateway is None and not options.no_gateway and (known := _read(path / FILE)):
+                options.gateway = known.gateway
             # Another process that listens on one of the ports would be mistaken for our node.
-            plan = make_plan(path / FILE, options.nodes, options.port, check)
+            plan = make_plan(path / FILE, options.nodes, options.port, check, gateway=options.gateway)
         except OSError as error:
             raise StorageError(f"the directory {path} cannot be used: {error.strerror or error}") from error
         secret = settings.cluster_secret or plan.secret.encode()
         children = member_children(path, plan, settings, options.options)
-        if options.gateway is not None:
-            port = options.gateway or min({*_free_ports(len(plan.ports) + 1)} - {*plan.ports})
-            children.append(gateway_child(port, children, settings, secret))
+        if plan.gateway:
+            children.append(gateway_child(plan.gateway, children, settings, secret))
         return LocalCluster(children, lock, settings.requirepass, secret=secret).run()
 
 
@@ -170,10 +175,16 @@ def check_directory_mode(path: Path, file: str = "") -> None:
 
 
 def make_plan(
-    path: Path, nodes: int | None, port: int | None, check: Callable[[list[int]], None], *, has_secret: bool = True
+    path: Path,
+    nodes: int | None,
+    port: int | None,
+    check: Callable[[list[int]], None],
+    *,
+    has_secret: bool = True,
+    gateway: int | None = None,
 ) -> Plan:
     """Choose the nodes' ports, pass them to `check`, which may refuse them, and durably write the plan to `path`. A new
-    plan gets a random secret if `has_secret`. Raises UserError, StorageError, OSError."""
+    plan gets a random secret if `has_secret`. A port of 0 picks a free one. Raises UserError, StorageError, OSError."""
     known = _read(path)
     count = nodes if nodes is not None else len(known.ports) if known is not None else 3
     if not 1 <= count <= MAX_NODES:
@@ -188,7 +199,9 @@ def make_plan(
     else:
         ports = _free_ports(count) if port == 0 else _consecutive_ports(port, count)
     check(ports)
-    plan = Plan(ports, known.secret if known is not None else secrets.token_hex(20) if has_secret else "")
+    if gateway == 0:
+        gateway = min({*_free_ports(count + 1)} - {*ports})
+    plan = Plan(ports, known.secret if known is not None else secrets.token_hex(20) if has_secret else "", gateway)
     temporary = path.with_suffix(".new")
     temporary.unlink(missing_ok=True)
     with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:

@@ -373,10 +373,11 @@ class Connector:
         self._others: list[str] = []
         """The addresses of all members, as of the last connection."""
         self._incarnations: set[str] = set()
+        self._skips_named = False
 
     def __call__(self, address: str = "") -> NodeClient:
         """Connect to `address`, or by default to any reachable node. Raises UserError."""
-        named = _listed(self.addresses)
+        named = [] if self._skips_named else _listed(self.addresses)
         others = [each for each in self._others if each not in named]
         with nullcontext() if address or self._others else hide_unresolved():
             addresses = address or ",".join(named + others)
@@ -386,6 +387,11 @@ class Connector:
             with suppress(RefusedError):
                 self._others, self._incarnations = _read_members(node)
         return node
+
+    def bypass_gateway(self) -> None:
+        """If the given address is a gateway's, connect to its members from now on. Raises UserError."""
+        with self() as node, suppress(RefusedError):
+            self._skips_named = bool(self._others) and "gateway-problem" in pairs(node("REDRAFT", "STATUS"))
 
     def _require_member(self, node: NodeClient) -> None:
         """Raise UserError if an announced address leads to another server, as it may behind a tunnel."""

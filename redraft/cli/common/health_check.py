@@ -115,8 +115,11 @@ def check_cluster(node: NodeClient, connect: Connect) -> HealthReport:
         problems += _external_problems(summary.member, probe.status)
     statuses = [found.probes[row["id"]].status for row in rows]
     archivers = {each.get("archive-status", "off") for each in statuses}
-    if has_leader and "standby" in archivers and archivers <= {"standby", "off"}:
-        problems.append("the log is not archived: the metadata leader has no archive-log; set it on all nodes")
+    if "standby" in archivers and archivers <= {"standby", "off"}:
+        cause = "leader has no archive-log; set it on all nodes" if has_leader else "group has no leader"
+        problems.append(f"the log is not archived: the metadata {cause}")
+    if problem := found.probes[view.origin].status.get("gateway-problem"):
+        problems.append(f"the queried gateway is not ready: {problem}")
     leaderless = [*describe_unavailable(view.shards)] if len(view.shards) > 1 or has_leader else []
     if not (has_leader or leaderless):
         leaderless = [_no_leader_reason(rows, found)]

@@ -18,9 +18,8 @@ def check_confirmed(node: NodeState[ShardState], name: bytes, command: Command) 
         return
     reason = node.users.why_untrusted(name)
     if reason and (SHOWS_CREDENTIALS not in command.traits or _may_hold_passwords(node)):
-        raise CommandError(
-            f"CLUSTERDOWN this node cannot confirm its users, so '{command.name}' needs a password login: {reason}"
-        )
+        effect = "needs a password login" if any(user.passwords for user in node.users) else "is unavailable"
+        raise CommandError(f"CLUSTERDOWN this node cannot confirm its users, so '{command.name}' {effect}: {reason}")
 
 
 def _may_hold_passwords(node: NodeState[ShardState]) -> bool:

@@ -98,9 +98,9 @@ def set_(context: SessionContext, argv: list[bytes]) -> Any:
                     raise CommandError(
                         "ERR " + LEVEL_TOO_LOW.message(command=name, level=CLUSTER_SETTINGS, current=level)
                     )
-                raise CommandError(
-                    f"ERR {name} changes the whole cluster; send it by itself to a member, outside MULTI"
-                )
+                if node.is_gateway:
+                    raise CommandError(f"ERR {name} is not available on a gateway; use a member, or redraft config set")
+                raise CommandError(f"ERR {name} changes the whole cluster; send it by itself, outside MULTI")
     return _execute(context, SetConfig(local))
 
 
@@ -146,11 +146,13 @@ def configure(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def unconfigure(context: SessionContext, argv: list[bytes]) -> Any:
     typed = [each.decode("latin-1").lower() for each in argv[2:]]
-    names = tuple(BY_NAME[each].name if each in BY_NAME else "" for each in typed)
-    if not sharing.SHARED.issuperset(names):
-        raise CommandError(
-            "ERR only shared settings can be removed, and replicas always has a value; see redraft table"
-        )
+    for word in typed:
+        if word not in BY_NAME:
+            raise CommandError(f"ERR unknown setting {word[:128]!a}; redraft table lists the stored ones")
+        if BY_NAME[word].name not in sharing.SHARED:
+            reason = "always has a value" if BY_NAME[word] is _REPLICAS else "is not stored in the cluster"
+            raise CommandError(f"ERR {word} {reason}; change it with redraft config set")
+    names = tuple(BY_NAME[each].name for each in typed)
     table = context.node.config.metadata
     declared = {name for each in table.nodes for name in table.settings.declared.get(each, ())}
     for name in names:  # fewer databases would hide keys, and the others protect the server from its clients

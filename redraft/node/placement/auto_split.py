@@ -22,12 +22,12 @@ from msgspec import structs
 
 from redraft.cluster.slot_moves import SplitShard, into_parts
 from redraft.cluster.spreading import overloaded_shards, shard_to_split
-from redraft.commands.traits import EXECUTES_QUEUE
 from redraft.errors import CommandError
 from redraft.ids import GroupId
 from redraft.levels import CLUSTER_SETTINGS, MOVES
 from redraft.node.core import NodeCore
 from redraft.node.placement.shard_survey import ShardFigures, ShardSurvey, bytes_by_slot
+from redraft.node.placement.traffic_survey import TrafficSurvey
 from redraft.node.sessions.incremental import Steps
 from redraft.node.shards.context import ShardContext
 from redraft.shard.executor import Executor
@@ -44,8 +44,6 @@ MAX_LOAD_FRACTION = 0.8
 """A shard is not split if one half would get more than this fraction of the load or data."""
 SATURATED_SHARE = 0.8
 """A node is saturated if its event loop works for this share of the time."""
-MAX_ATOMIC_SHARE = 0.02
-"""With more scripts and transactions among its calls, a split would cost a node more than it takes away."""
 INDEXED_KEYS = 500
 """Keys that one step adds to the slot index."""
 
@@ -79,10 +77,11 @@ class AutoSplit:
         self._checked_ms = 0
         self._loads: dict[GroupId, Load] = {}
         self._survey = ShardSurvey(node)
+        self._traffic = TrafficSurvey(node)
         self._is_measuring = False
         self._overloaded: set[GroupId] = set()
-        """The large shards that saturated this node at the last survey."""
-        self._work = 0, 0, 0, 0
+        """The large shards that saturated this node at the last survey, with load that a split would move."""
+        self._work = 0, 0
 
     def tick(self) -> None:
         """Check whether a locally led shard should be split."""
@@ -96,6 +95,7 @@ class AutoSplit:
                 parts = self._split_by_size(shard_ctx, slots) or self._split_by_load(shard_ctx, slots, passed_ms)
                 self._split(shard_ctx, parts)
         self._overloaded.clear()
+        self._traffic.expire()
         if node.settings.auto_spread and self._may_spread() and any(map(self._is_large, node.shards)):
             self._survey.ask(partial(self._on_figures, table.version))
 
@@ -115,10 +115,14 @@ class AutoSplit:
         node, table = self._node, self._node.config.metadata
         if len(table.nodes) < 2 or table.level < CLUSTER_SETTINGS or not node.settings.auto_rebalance:
             return False
-        if not node.is_sharded() and (node.settings.scan_order == "key" or node.settings.redirect == "moved"):
-            return False  # a second shard would end that order, or bring CROSSSLOT errors
+        if not node.is_sharded() and self._keeps_single_shard():
+            return False
         is_changing = self._is_measuring or table.leaving() or any(each.leaving for each in table.shards.values())
         return not is_changing and self._may_split() and all(map(node.network.members.is_reachable, table.nodes))
+
+    def _keeps_single_shard(self) -> bool:
+        """Whether a second shard would end the order of SCAN, or bring CROSSSLOT errors."""
+        return self._node.settings.scan_order == "key" or self._node.settings.redirect == "moved"
 
     def _is_large(self, shard_ctx: ShardContext) -> bool:
         limit = self._node.settings.auto_spread
@@ -129,23 +133,17 @@ class AutoSplit:
         if table.version != version or figures.sizes.keys() != table.listed_shards().keys() or self._is_measuring:
             return
         large = {each.shard.group: each for each in node.shards if self._is_large(each)}
-        if self._is_saturated():
-            self._overloaded = overloaded_shards(table, figures.rates) & large.keys()
+        if self._is_saturated() and (overloaded := overloaded_shards(table, figures.rates) & large.keys()):
+            self._traffic.ask(partial(self._overloaded.update, overloaded))
         group = shard_to_split(table, figures.sizes, node.settings.auto_spread, figures.indivisible)
         if group is not None and group in large:
             node.clients.incremental.start(self._split_for_room(large[group]), lambda _: None)
 
     def _is_saturated(self) -> bool:
-        """Whether this node has been saturated since the last call, by work that a split would divide."""
-        node = self._node
-        calls = [
-            (each.has_inner_calls or EXECUTES_QUEUE in each.traits, each.calls + each.forwarded_calls)
-            for each in node.table
-        ]
-        atomic, every = sum([count for is_atomic, count in calls if is_atomic]), sum([count for _, count in calls])
-        before, self._work = self._work, (node.monotonic_ms() * 1000, node.stats.counters.tick_us, atomic, every)
-        passed_us, worked_us, atomic, every = (now - then for now, then in zip(self._work, before, strict=True))
-        return worked_us > SATURATED_SHARE * passed_us and atomic <= MAX_ATOMIC_SHARE * every
+        """Whether this node has been saturated since the last call."""
+        before, self._work = self._work, (self._node.monotonic_ms() * 1000, self._node.stats.counters.tick_us)
+        passed_us, worked_us = (now - then for now, then in zip(self._work, before, strict=True))
+        return worked_us > SATURATED_SHARE * passed_us
 
     def _split_for_room(self, shard_ctx: ShardContext) -> Steps:
         """Halve a shard's data. Its slots may differ widely in size, because of hash tags and large values."""
@@ -175,7 +173,8 @@ class AutoSplit:
             sizes = figures.max_sizes | figures.sizes
             sizes[to] = sizes.get(to, 0) + sizes.pop(emptied, 0)
             merged = structs.replace(table, shards={g: each for g, each in table.shards.items() if g != emptied})
-            spreads = settings.auto_spread and settings.auto_rebalance
+            stays_whole = len(merged.listed_shards()) == 1 and self._keeps_single_shard()
+            spreads = settings.auto_spread and settings.auto_rebalance and not stays_whole
             if spreads and shard_to_split(merged, sizes, settings.auto_spread, figures.indivisible) == to:
                 return "auto-spread"
             min_size = figures.sizes.get(to, 0) + figures.sizes.get(emptied, 0)

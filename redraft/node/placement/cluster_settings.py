@@ -10,6 +10,7 @@ import logging
 from collections.abc import Callable
 
 from redraft.cluster.shared_settings import SharedSettings, Values
+from redraft.config.sharing import CLUSTER_ONLY, encode, with_defaults
 from redraft.levels import CLUSTER_SETTINGS
 from redraft.node.core import NodeCore
 from redraft.node.shards.context import ShardContext
@@ -26,6 +27,9 @@ class ClusterSettings:
         """The metadata version of the values with which the node was started."""
         self.save: Callable[[Values, int], None] = lambda values, version: None
         """Keeps values and their metadata version for the next start; set by the server."""
+        self.is_founder = False
+        """Whether this run of the node began by creating the cluster; set by the server."""
+        self._overridden: set[str] = set()
         self._applied: SharedSettings | None = None
         node.network.proposals.applied.subscribe(self.refresh)
 
@@ -39,11 +43,23 @@ class ClusterSettings:
         self._applied, self.first_version, own = table.settings, 0, self.declared()
         # The node's own declaration may not be committed yet.
         shared = table.settings.declare(node.id, own, table.nodes) if node.id in table.nodes else table.settings
-        values = {name: text for name, text in shared.values.items() if name not in own}
+        # `redraft config set` also changes a node that has its own value, which must return when the assignment ends.
+        omitted = own.keys() - shared.assigned.difference(CLUSTER_ONLY)
+        values = {name: text for name, text in shared.values.items() if name not in omitted}
         if values != node.settings.inherited or is_older:
             for outcome in node.settings.follow(values):
                 log.info("cluster settings: %s", outcome)
             self.save(values, table.version)
+        is_initial = not table.version or node.id <= shared.last_initial_node  # their declarations may be incomplete
+        self._warn_of_overrides(shared.values if is_initial else with_defaults(shared.values))
+
+    def _warn_of_overrides(self, of_cluster: Values) -> None:
+        settings = self._node.settings
+        current = encode({each: settings.value(each) for each in settings.own})
+        overridden = {name for name, text in current.items() if of_cluster.get(name, text) != text}
+        for name in sorted(overridden - self._overridden):
+            log.warning("this node's own %s overrides the cluster's value; see redraft config get --diff", name)
+        self._overridden = overridden
 
     def declared(self) -> Values:
         """The shared options of this node's own configuration."""

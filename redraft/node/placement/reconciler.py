@@ -209,8 +209,12 @@ class Reconciler:
         settings, table = self._node.settings, self._node.config.metadata
         is_due = not table.copies and table.settings.values.get("recommended") == "yes"
         if is_due and table.level >= CLUSTER_SETTINGS and not (table.leaving() or self._proposals.pending()):
-            # The option may date from when it had no effect, so it must not take copies away.
-            least = max(TOLERANT_REPLICAS, settings.required_followers + 1) if len(table.nodes) > 1 else 1
+            # In an older cluster, the option may date from when it had no effect, so it must not take copies away.
+            is_new = self._settings.is_founder and "recommended" in settings.declared
+            least = max(1 if is_new else TOLERANT_REPLICAS, settings.required_followers + 1)
+            least = least if len(table.nodes) > 1 else 1
+            if 0 < settings.replicas < least:
+                log.warning("using replicas %d, not %d; redraft config set changes it", least, settings.replicas)
             self._proposals.propose(
                 Configure({}, settings.replicas and max(least, settings.replicas), is_default=True), self._log_refusal
             )

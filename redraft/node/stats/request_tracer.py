@@ -9,7 +9,7 @@ A request that has or follows a blocking command is dropped, since its client ch
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from operator import itemgetter
 
 from redraft.commands.command import Command, Kind, Role
@@ -63,6 +63,8 @@ class RequestTracer:
         self._clock = node.clock
         self._registry = registry
         self.sampler = RequestSampler(node.run_id, node.started_ns)
+        self.on_sample: Callable[[Session, list[list[bytes]], int], None] | None = None
+        """Gets each sampled request, and the number of requests that it stands for."""
         self.traces: dict[Session, list[Trace]] = {}
         """The unanswered requests of each client, oldest first."""
         self.fresh: dict[Session, None] = {}
@@ -100,6 +102,8 @@ class RequestTracer:
 
     def begin(self, session: Session, calls: list[list[bytes]]) -> None:
         """Start timing the request that the sampler has chosen, before it is routed."""
+        if self.on_sample is not None:
+            self.on_sample(session, calls, self.sampler.weight)
         received_ns = self.input_ns()
         weight = self.sampler.take(received_ns)
         if session.is_internal or not session.authenticated or (kind := self._classify(session, calls)) is None:

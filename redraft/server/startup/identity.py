@@ -17,6 +17,7 @@ import trio
 from redraft.cluster.invitation import Invitation, new_cluster_id, read_members
 from redraft.common.addresses import split_address
 from redraft.common.plural import counted
+from redraft.config.options import BY_NAME
 from redraft.config.settings import Settings
 from redraft.errors import EXIT_OK, EXIT_USAGE, UserError
 from redraft.ids import NodeId
@@ -162,6 +163,9 @@ def _new_identity(
         if known is not None and known.cluster_id == new_cluster_id(settings.initial_cluster, shards, replicas):
             return None
         node = initial_member_id(settings, members, address)
+        is_ignored = BY_NAME["replicas"] in settings.own and not (replicas or settings.recommended)
+        if is_ignored and 0 < settings.replicas < len(members):
+            log.warning("a single shard starts on all nodes; run redraft config set replicas %d", settings.replicas)
         return _bootstrap_identity(Invitation(node, settings.initial_cluster, shards, replicas))
     if known is None and settings.await_cluster:
         check_reachable(address)

@@ -102,3 +102,12 @@ def test_the_last_backup_is_kept_although_the_clock_was_set_back(monkeypatch: py
     monkeypatch.setattr(time, "time_ns", lambda: 10**18)
     archiver.scheduler.take()
     assert (len(verified(archiver.store)), restored(archiver.store)) == (1, archiver.cluster.state())
+
+
+def test_an_unreadable_shard_is_reported_only_after_the_grace_period() -> None:
+    cluster = FakeCluster(2)
+    archiver = Archiver(cluster, MemoryObjects(is_local=False), grace_seconds=500).settle()
+    for shard, trouble in [(2, ""), (0, ""), (2, ""), (2, "shard 2 has no leader")]:
+        cluster.leaderless = shard
+        archiver.step()
+        assert archiver.trouble == trouble

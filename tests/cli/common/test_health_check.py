@@ -293,3 +293,16 @@ def test_the_lag_of_a_stopped_node_is_the_highest_that_any_shard_leader_reports(
     by_address = {address: node for node, address in ADDRESSES.items()}
     report = check_cluster(cluster.node(1), lambda address: cluster.node(by_address[address]))
     assert [row["lag"] for row in report.nodes] == [0, 0, 150]
+
+
+def test_a_gateway_that_cannot_serve_is_not_well() -> None:
+    cluster = Cluster()
+    cluster.says[1]["gateway-problem"] = "no leader"
+    assert cluster.look() == ("degraded", ["the queried gateway is not ready: no leader"])
+
+
+def test_archiving_is_reported_to_stop_without_a_metadata_leader() -> None:
+    cluster = Cluster()
+    cluster.leads, cluster.members[1]["role"] = False, "voter"
+    cluster.says[1]["archive-status"] = "standby"
+    assert "the log is not archived: the metadata group has no leader" in cluster.look()[1]

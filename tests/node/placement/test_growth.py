@@ -118,6 +118,11 @@ def test_a_shard_stays_whole_if_a_split_gains_nothing(size, tag, limit):
 def test_the_first_split_is_left_to_the_operator_if_it_would_bring_crossslot_errors():
     fleet = cluster(4, recommended="yes", auto_spread=5000, redirect="moved")
     assert len(converge(fleet).shards) == 1
+    run(fleet, "REDRAFT SPLIT 1 INTO 2")
+    verdicts = []
+    fleet[1].node.placement.auto_split.check_merge(1, 2, verdicts.append)
+    fleet.pass_time(RAFT_TICK_MS)
+    assert verdicts == [""]
 
 
 def test_a_merge_is_refused_while_migrated_keys_await_deletion(monkeypatch):
@@ -133,16 +138,56 @@ def test_config_set_is_refused_where_the_own_option_would_win():
     assert run(fleet, "CONFIG SET recommended yes") == b"OK"
 
 
-@pytest.mark.parametrize(("line", "shards"), [("GET k{}", 2), ("EVAL redis.call('GET',KEYS[1]) 1 k{}", 1)])
-def test_a_saturating_shard_is_split_unless_it_runs_scripts(line, shards, monkeypatch):
+@pytest.mark.parametrize(
+    ("sender", "lines", "splits"),
+    [
+        ("gateway", ["GET k1"], True),
+        ("follower", ["INCR n"], True),
+        ("cluster client", ["GET k1"], True),
+        ("leader", ["GET k1"], False),
+        ("leader", ["INCR n"], False),
+        ("follower", ["GET k1"], False),
+        ("gateway", ["GET k1", "GET k2"], False),
+        ("gateway", ["MGET k1 k2"], False),
+        ("gateway", ["EVAL redis.call('GET',KEYS[1]) 1 k1"], False),
+    ],
+)
+def test_a_saturating_shard_is_split_only_if_that_relieves_its_leader(sender, lines, splits, monkeypatch):
     monkeypatch.setattr(auto_split, "halves", lambda slots, weights: (slots[:8000], slots[8000:]))  # no time passes
-    fleet = cluster(3, auto_spread=45_000)
-    client = fleet[1].connect()
+    fleet = GatewayFleet(OneShardWorld, auto_spread=1000)
+    run(fleet, "SETRANGE k1 2000 x")
+    world = fleet.add_gateway() if sender == "gateway" else fleet[2 if sender == "follower" else 1]
+    client = world.connect()
+    say(fleet, client, "CLUSTER SLOTS" if sender == "cluster client" else "PING")
     for _ in range(3 * auto_split.OVERLOADED_CHECKS):
-        say(fleet, client, *map(line.format, range(10)))
+        say(fleet, client, *lines)
         fleet[1].node.stats.counters.tick_us += RAFT_TICK_MS * 1000
         fleet.pass_time(RAFT_TICK_MS)
-    assert len(converge(fleet).shards) == shards
+    fleet.pass_time(12 * RAFT_TICK_MS)
+    assert len(fleet[1].node.config.metadata.shards) == 1 + splits
+    assert world.node.stats.requests.on_sample is None
+
+
+def test_tolerated_failures_count_the_metadata_group():
+    fleet = cluster(5, recommended="yes", cluster_secret="s")
+    holders = converge(fleet).shards[1].replicas
+    for node in fleet.worlds.keys() - holders:
+        fleet.kill(node)
+    assert json.loads(run(fleet, "REDRAFT OVERVIEW", holders[0]))["tolerated-failures"] == 0
+    fleet.kill(holders[2])
+    assert "'config|set' is unavailable" in str(run(fleet, "CONFIG SET replicas 3", holders[0]))
+
+
+def test_removing_a_stored_value_restores_the_nodes_own():
+    fleet = cluster(3, auto_spread="2mb")
+    run(fleet, "CONFIG SET auto-spread 0")
+    assert "differs: 0 at node 1," in json.loads(run(fleet, "REDRAFT OVERVIEW"))["warnings"][-1]
+    run(fleet, "REDRAFT CONFIGURE auto-spread 0")
+    assert fleet[1].settings.auto_spread == 0
+    run(fleet, "REDRAFT UNCONFIGURE auto-spread")
+    assert fleet[1].settings.auto_spread == 2 << 20
+    assert "'nosuch'" in str(run(fleet, "REDRAFT UNCONFIGURE nosuch"))
+    assert "'all'" in str(run(fleet, "CONFIG SET replicas x"))
 
 
 def test_members_and_gateways_follow_the_settings_and_differences_are_reported():
@@ -155,6 +200,7 @@ def test_members_and_gateways_follow_the_settings_and_differences_are_reported()
     run(fleet, "CONFIG SET once-window 9", 2)
     warning = json.loads(run(fleet, "REDRAFT OVERVIEW"))["warnings"][-1]
     assert warning == "once-window differs: 6 at node 1,3 and gateway 10.0.0.99:6379, 9 at node 2"
+    assert "on a gateway" in str(say(fleet, gateway.connect(), "CONFIG SET replicas 2"))
     assert "own requirepass" in str(run(fleet, "REDRAFT CONFIGURE requirepass x"))
     for name in ("databases", "enable-debug-command"):
         assert "cannot change at run time" in str(run(fleet, f"REDRAFT UNCONFIGURE {name}"))
