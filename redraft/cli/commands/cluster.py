@@ -208,9 +208,8 @@ def run(name: str, words: list[str]) -> int:
             with again() as node:
                 answer = _query(name, node, options, tls)
         else:
-            if name == "moves" or (name == "rebalance" and options.dry_run):
-                again.bypass_gateway()
-            with FailoverClient(again) as cluster:
+            only_reads = name == "moves" or (name == "rebalance" and options.dry_run)
+            with FailoverClient(again, bypasses_gateway=only_reads) as cluster:
                 if name in ("move", "split", "merge", "rebalance"):
                     warn_of_eviction(cluster)
                 answer = _change(name, cluster, again, options)

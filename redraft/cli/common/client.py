@@ -388,10 +388,13 @@ class Connector:
                 self._others, self._incarnations = _read_members(node)
         return node
 
-    def bypass_gateway(self) -> None:
-        """If the given address is a gateway's, connect to its members from now on. Raises UserError."""
-        with self() as node, suppress(RefusedError):
-            self._skips_named = bool(self._others) and "gateway-problem" in pairs(node("REDRAFT", "STATUS"))
+    def bypass_gateway(self, node: NodeClient) -> bool:
+        """If `node` is a gateway, connect to its members from now on, and return True. Raises UserError."""
+        if self._skips_named or not self._others:
+            return False
+        with suppress(RefusedError):
+            self._skips_named = "gateway-problem" in pairs(node("REDRAFT", "STATUS"))
+        return self._skips_named
 
     def _require_member(self, node: NodeClient) -> None:
         """Raise UserError if an announced address leads to another server, as it may behind a tunnel."""
@@ -424,8 +427,9 @@ class FailoverClient:
     """A cluster client with failover; a context manager. If a node fails before it replies, the command is retried on
     another, so use this only for idempotent commands."""
 
-    def __init__(self, connector: Connector) -> None:
-        """Connect. Raises UserError."""
+    def __init__(self, connector: Connector, *, bypasses_gateway: bool = False) -> None:
+        """Connect. With `bypasses_gateway`, a command that a gateway refuses goes to a member. Raises UserError."""
+        self._bypasses_gateway = bypasses_gateway
         self._connector = connector
         self._node = connector()
         self.has_retried = False
@@ -438,6 +442,11 @@ class FailoverClient:
             try:
                 return self._node(*words, on_wait=on_wait)
             except UserError as error:
+                may_bypass = self._bypasses_gateway and isinstance(error, RefusedError)
+                if may_bypass and self._connector.bypass_gateway(self._node):
+                    self._node.close()
+                    self._node = self._connector()
+                    continue
                 lost += 1
                 if error.exit_code != EXIT_UNREACHABLE or lost == MAX_FAILOVERS:
                     raise
