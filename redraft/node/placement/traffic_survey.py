@@ -102,6 +102,7 @@ class TrafficSurvey:
                 continue
             if command.runs_script or len(commands) > 1 or len(slots) > 1 or session.multi is not None:
                 return Traffic.GROUPED
-            is_local = command.kind is Kind.DATA_READ and node.shards[node.slot_map.owners[slots.pop()]].shard.is_held
+            owner = node.slot_map.owners[slots.pop()]  # a new shard may not be open yet
+            is_local = command.kind is Kind.DATA_READ and owner < len(node.shards) and node.shards[owner].shard.is_held
             return Traffic.DIRECT if is_local and not self._chooses_nodes(session) else Traffic.MOVABLE
         return None
