@@ -460,6 +460,12 @@ class Cluster:
                 next_placement(table) or any(each.leaving or each.left for each in table.shards.values())
             ):
                 return False
+            if any(
+                m.id in each.replicas and not m.shard_ctx(group).shard.is_held
+                for m in there
+                for group, each in table.shards.items()
+            ):
+                return False  # an added replica still awaits its snapshot
             agreed = all(
                 len({shard_ctx.shard.applied.index for shard_ctx in each if shard_ctx.shard.is_held}) == 1
                 for each in shards

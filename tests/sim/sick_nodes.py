@@ -196,7 +196,8 @@ class SickNodes(RecurringEvents):
         keys = [*{cluster.group_of(key): key for key, _ in zip(self._names, range(20), strict=False)}.values()]
         others = [each for each in cluster.up() if each is not sick or fault is silence_links]
         for key in keys * 2 if others else ():  # the sick node learns of commits that it cannot apply
-            ShortConnection(self._random.choice(others), lambda _: None).send(("INCR", key))
+            if (other := self._random.choice(others)).up:
+                ShortConnection(other, lambda _: None).send(("INCR", key))
             yield 100 * MS
         if sick.up and sick.node.table.level >= TRANSACTIONS:
             ShortConnection(sick, lambda _: None, 3 * self._timeout_ns() + 2 * RECOVERY_NS).send(
