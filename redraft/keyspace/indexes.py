@@ -5,8 +5,8 @@ Definitions are replicated with the function libraries (`library`). Each replica
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Protocol
+from collections.abc import Generator, Iterable, Mapping
+from typing import Any, Protocol
 
 import msgspec
 
@@ -52,19 +52,48 @@ class Contents(Protocol):
     def share_bytes(self, key: bytes) -> int:
         """The part of `memory_bytes` that deleting a key frees."""
 
-    def parts(self) -> list[object]:
-        """The large containers, for lazy freeing."""
+    def drop(self) -> list[object]:
+        """End its snapshots, and return the large containers for lazy freeing."""
+
+
+class OpenSearch(Protocol):
+    """A search's snapshot of an index; see `search.execution`."""
+
+    idle_sweeps: int
+
+    @property
+    def is_lost(self) -> bool: ...
+
+    def answer(self, request: Any) -> Generator[float, None, Any]: ...
+
+    def retains_too_much(self) -> bool: ...
+
+    def replaced_segments(self) -> dict[object, int]: ...
+
+    def close(self) -> None: ...
 
 
 class Indexes:
     """The contents of one keyspace's indexes. During a speculation, it also has those that a rollback would need."""
 
-    __slots__ = ("contents", "marks")
+    __slots__ = ("contents", "marks", "searches")
 
     def __init__(self) -> None:
         self.contents: dict[tuple[Definition, Database], Contents] = {}
         self.marks = 0
         """How often a key was marked stale in this tick."""
+        self.searches: dict[int, OpenSearch] = {}
+        """By token, oldest first."""
+
+    def open_search(self, token: int, search: OpenSearch) -> None:
+        """Keep a snapshot, in place of that of an earlier speculative run."""
+        self.close_search(token)
+        self.searches[token] = search
+
+    def close_search(self, token: int) -> None:
+        """Release a snapshot, if it is open."""
+        if (search := self.searches.pop(token, None)) is not None:
+            search.close()
 
     def on_write(self, database: Database, key: bytes, notify: bool = True) -> None:
         """Mark a key stale. Unlike an observer, this is also called for speculative writes."""
@@ -81,7 +110,8 @@ class Indexes:
     def retain(self, definitions: Mapping[bytes, Definition], database: Database, lazy_free: LazyFreeQueue) -> None:
         """Drop all contents but those of these indexes on a database."""
         for name in [name for name in self.contents if name[1] is not database or name[0] not in definitions.values()]:
-            lazy_free.retire_database([], *self.contents.pop(name).parts())
+            lazy_free.retire_database([], *self.contents.pop(name).drop())
+            self.searches = {token: each for token, each in self.searches.items() if not each.is_lost}
 
     def memory_bytes(self) -> int:
         """Estimated memory usage."""

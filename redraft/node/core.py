@@ -31,7 +31,6 @@ from redraft.node.pubsub.pubsub_scope import PubSubScope
 from redraft.node.pubsub.shard_feed import ShardFeed
 from redraft.node.sessions.change_waits import ChangeWaits
 from redraft.node.sessions.cluster_clients import ClusterClients
-from redraft.node.sessions.cursors import Cursors
 from redraft.node.sessions.gather import Gatherer
 from redraft.node.sessions.incremental import IncrementalRunner
 from redraft.node.sessions.memory_limits import MemoryLimits
@@ -175,7 +174,6 @@ class NodeCore(NodeState[S_co]):
         self.stats = StatsComponents(self, registry, peers, queries, self.clients.siblings, on_mode_changed)
         self.inquiries = OutcomeInquiries(self, self.network.queries, self.network.liveness, self.registry.timers)
         self.retries = RetryLimit(self, registry.timers)
-        self.cursors = Cursors(self.id, clock, registry.timers)
         self.report_barrier = ReportBarrier(self, registry)
 
     def on_mode_changed(self) -> None:

@@ -33,6 +33,7 @@ from redraft.node.replica.min_replicas import MinReplicas
 from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.scripts.script_cache import ReceivedScripts
 from redraft.node.scripts.spanning import SpanningScripts
+from redraft.node.searches.service import Searches
 from redraft.node.sessions.level_wait import LevelWait
 from redraft.node.sessions.script_reads import ScriptReads
 from redraft.shard.shard import Shard
@@ -131,6 +132,7 @@ class NodeServices(NodeCore[S_co]):
 
     def _build_services(self, new_busy: Callable[..., BusyScript]) -> None:
         self.scripting = ScriptingComponents(self, new_busy)
+        self.searches = Searches(self)
         self.policy = PolicyComponents(self)
         self.memory = MemoryComponents(self)
         self.storage = StorageComponents(self, self.memory.value_cache)

@@ -1,25 +1,28 @@
-"""Turns a parsed query into the matchers for one index. Their structure depends only on the query and the schema."""
+"""Turns a parsed query into the matchers for a schema."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from typing import Any
+from typing import NamedTuple
 
 from redraft.common import glob
 from redraft.errors import CommandError
-from redraft.search import matchers, query
-from redraft.search.columns import GeoColumn, NumberColumn, TagColumn, TermColumn, TextColumn
-from redraft.search.index import Index
-from redraft.search.matchers import Among, Matcher, Term, WithinDistance
+from redraft.search import expansions, matchers, query
+from redraft.search.expansions import Expansion
+from redraft.search.index.layouts import EMPTY, TERMS, VALUES, normalized_tag
+from redraft.search.index.quantization import DEFAULT_EF
+from redraft.search.index.vectors import maybe_vector
+from redraft.search.matchers import AnyOf, HasTerm, Matcher, Term, WithinDistance
 from redraft.search.messages import Search
+from redraft.search.neighbours import Distances
 from redraft.search.numbers import maybe_number, maybe_point
 from redraft.search.query import Node, Pattern, Phrase, Word
-from redraft.search.query_syntax import distance_name, substituted
-from redraft.search.schema import GEO, NUMERIC, TAG, TEXT, VECTOR
+from redraft.search.query_syntax import distance_name, parse_query, substituted
+from redraft.search.schema import GEO, NUMERIC, TAG, TEXT, VECTOR, Field, Schema
 from redraft.search.unicode import lowered
-from redraft.search.words import unescaped, words_of
+from redraft.search.words import stem_of, unescaped, words_of
 from redraft.search.work import Work
 
 METERS = {b"m": 1.0, b"km": 1000.0, b"mi": 1609.34, b"ft": 0.3048}
@@ -45,39 +48,62 @@ def require_attributes(attributes: Collection[bytes], allowed: Collection[bytes]
             raise CommandError(f"ERR the attribute ${_shown(name)} is not supported here")
 
 
+class BoundNearest(NamedTuple):
+    """A KNN clause."""
+
+    field: Field
+    distances: Distances
+    name: bytes
+    ef: int | None
+    """EF_RUNTIME, if the search may be approximate."""
+
+
 class Binding:
     """The matchers of one query."""
 
-    def __init__(self, index: Index, search: Search, work: Work) -> None:
-        self._index, self._search, self._work = index, search, work
-        self._stopwords = () if search.keeps_stopwords else index.stopwords
+    def __init__(self, schema: Schema, search: Search) -> None:
+        """Raises CommandError."""
+        self._schema, self.search, self.work = schema, search, Work()
+        self._fields = {each.name: each for each in schema.fields}
+        self._stopwords = () if search.keeps_stopwords else schema.stopword_set()
         self._weight = 1.0
         """The product of the weights around the current node."""
         self.terms: list[Term] = []
         """By `Term.number`."""
         self.distances: dict[bytes, WithinDistance] = {}
         """The vector ranges that yield their distances, by name."""
+        parsed = parse_query(search.text, search.dialect)
+        conditions = [self._bind(parsed.filter, self._searched(schema.text_fields())) or AnyOf()]
+        conditions += [self._range(query.Range(*each), {}) for each in search.ranges]
+        conditions += [] if search.keys is None else [matchers.Keys(search.keys)]
+        self.matcher = matchers.AllOf(conditions) if len(conditions) > 1 else conditions[0]
+        self.nearest = None if parsed.nearest is None else self._nearest(parsed.nearest)
 
-    def bind(self, node: Node) -> Matcher:
-        """The matcher of a query's filter. Raises CommandError."""
-        matcher = self._bind(node, self._searched(self._index.text_columns)) or Among()
-        ranges = [self._range(query.Range(*each), {}) for each in self._search.ranges]
-        return matchers.AllOf([matcher, *ranges]) if ranges else matcher
+    def _nearest(self, clause: query.Nearest) -> BoundNearest:
+        require_attributes(attributes := clause.attributes, VECTOR_ATTRIBUTES)
+        distances, ef = self._distances(field := self.field(clause.field, VECTOR), clause.vector), None
+        if (
+            distances.options.is_approximate
+            and self._value(attributes.get(b"hybrid_policy", b"")).lower() != b"adhoc_bf"
+        ):
+            word = (dict(distances.options.tuning) | attributes).get(b"ef_runtime")
+            ef = DEFAULT_EF if word is None else int(min(max(self._number(word), 0), 1e9))
+        return BoundNearest(field, distances, distance_name(field.name, attributes, self.search.parameters), ef)
 
-    def _searched(self, columns: list[TextColumn]) -> list[TextColumn]:
-        names = self._search.fields or self._index.columns
-        return [each for each in columns if each.field.name in names and "NOINDEX" not in each.field.flags]
+    def _searched(self, fields: list[Field]) -> list[Field]:
+        names = self.search.fields or self._fields
+        return [each for each in fields if each.name in names and "NOINDEX" not in each.flags]
 
-    def _bind(self, node: Node, scope: Sequence[TextColumn]) -> Matcher | None:
+    def _bind(self, node: Node, scope: Sequence[Field]) -> Matcher | None:
         """None stands for stopwords, which are left out."""
         try:
             return self._bind_node(node, scope)
         except _NoFieldError:
-            if self._search.dialect > 1:
+            if self.search.dialect > 1:
                 raise
-            return Among()
+            return AnyOf()
 
-    def _bind_node(self, node: Node, scope: Sequence[TextColumn]) -> Matcher | None:
+    def _bind_node(self, node: Node, scope: Sequence[Field]) -> Matcher | None:
         match node:
             case query.Everything():
                 return Matcher()
@@ -86,16 +112,16 @@ class Binding:
             case Phrase(text):
                 return self._phrase(text, scope)
             case query.Tags(name, choices):
-                return self._tags(self.column(name, TAG), choices)
+                return self._tags(self.field(name, TAG), choices)
             case query.Range():
                 return self._range(node, {})
             case query.Missing(name):
-                column = self.column(name)
-                if "INDEXMISSING" not in column.field.flags:
+                field = self.field(name)
+                if "INDEXMISSING" not in field.flags:
                     raise CommandError(f"'ismissing' requires field '{_shown(name)}' to be defined with 'INDEXMISSING'")
-                return matchers.Not(Among(column.present))
+                return matchers.Not(matchers.Present((TERMS if field.kind == TEXT else VALUES, name)))
             case query.Scoped(names, child):
-                named = [self.column(each, TEXT) for each in dict.fromkeys(names)]
+                named = [self.field(each, TEXT) for each in dict.fromkeys(names)]
                 return self._bind(child, self._searched(named))
             case query.Attributed(child, attributes):
                 return self._attributed(child, attributes, scope)
@@ -103,28 +129,28 @@ class Binding:
                 bound = [each for child in children if (each := self._bind(child, scope)) is not None]
                 if len(bound) < 2:
                     return bound[0] if bound else None
-                return matchers.AllOf(bound) if isinstance(node, query.AllOf) else matchers.AnyOf(bound)
+                return matchers.AllOf(bound) if isinstance(node, query.AllOf) else AnyOf(bound)
             case query.Not(child) | query.Optional(child):
                 inner = self._bind(child, scope)
-                return inner and (matchers.Not(inner) if isinstance(node, query.Not) else matchers.Optional(inner))
+                return inner and (matchers.Not(inner) if isinstance(node, query.Not) else matchers.Optional([inner]))
 
-    def column(self, name: bytes, *kinds: str) -> Any:
-        """The column of a field, which must be of one of the kinds if any is given. Raises CommandError."""
-        if (column := self._index.columns.get(name)) is None:
+    def field(self, name: bytes, *kinds: str) -> Field:
+        """A field, which must be of one of the kinds if any is given. Raises CommandError."""
+        if (field := self._fields.get(name)) is None:
             raise _NoFieldError(f"Unknown field `{_shown(name)}`")
-        if kinds and column.field.kind not in kinds:
-            raise _NoFieldError(f"Expected a {' or '.join(kinds)} field, but `{_shown(name)}` is {column.field.kind}")
-        return column
+        if kinds and field.kind not in kinds:
+            raise _NoFieldError(f"Expected a {' or '.join(kinds)} field, but `{_shown(name)}` is {field.kind}")
+        return field
 
     def _value(self, text: bytes) -> bytes:
-        self._work.charge(len(value := substituted(text, self._search.parameters)) / 50)
+        self.work.charge(len(value := substituted(text, self.search.parameters)) / 50)
         return value
 
     def _literal(self, text: bytes) -> bytes:
         return self._value(text) if text.startswith(b"$") else unescaped(text)
 
-    def _attributed(self, child: Node, attributes: dict[bytes, bytes], scope: Sequence[TextColumn]) -> Matcher | None:
-        if isinstance(child, query.Range) and self.column(child.field).field.kind == VECTOR:
+    def _attributed(self, child: Node, attributes: dict[bytes, bytes], scope: Sequence[Field]) -> Matcher | None:
+        if isinstance(child, query.Range) and self.field(child.field).kind == VECTOR:
             require_attributes(attributes, (*VECTOR_ATTRIBUTES, b"weight"))
             return self._range(child, attributes)
         require_attributes(attributes, (b"weight",))
@@ -138,16 +164,14 @@ class Binding:
 
     # Words and tags.
 
-    def _maybe_expansion(
-        self, node: Word | Pattern, normalize: Callable[[bytes], bytes]
-    ) -> Callable[[TermColumn], list[bytes]] | None:
+    def _maybe_expansion(self, node: Word | Pattern, normalize: Callable[[bytes], bytes]) -> Expansion | None:
         """A function that finds the terms for a pattern, or for a word with `*`."""
-        text, work = node.text, self._work
+        text, work = node.text, self.work
         if isinstance(node, Pattern):
             if len(pattern := normalize(self._value(text)).replace(b"[", b"\\[")) > MAX_PATTERN_BYTES:
                 raise CommandError(f"ERR a pattern may have at most {MAX_PATTERN_BYTES} bytes")
             work.charge(5 * len(pattern))
-            return lambda column: column.postings.matching(glob.matcher(pattern), work, 1 + len(pattern) / 16)
+            return partial(expansions.matching, glob.matcher(pattern), 1 + len(pattern) / 16)
         backslashes = len(text[:-1]) - len(text[:-1].rstrip(b"\\"))
         is_open_left, is_open_right = text.startswith(b"*"), text.endswith(b"*") and backslashes % 2 == 0
         if not (is_open_left or is_open_right):
@@ -155,54 +179,60 @@ class Binding:
         if not (part := normalize(self._literal(text[is_open_left : len(text) - is_open_right]))):
             raise CommandError("Syntax error: * needs a part of a word or tag")
         if not is_open_left:
-            return lambda column: column.postings.starting_with(part, work)
+            return partial(expansions.starting_with, part)
         test = (lambda term: part in term) if is_open_right else (lambda term: term.endswith(part))
-        return lambda column: column.postings.matching(test, work)
+        return partial(expansions.matching, test, 0.2)
 
-    def _word(self, node: Word | Pattern, scope: Sequence[TextColumn]) -> Matcher | None:
+    def _word(self, node: Word | Pattern, scope: Sequence[Field]) -> Matcher | None:
         if isinstance(node, Word) and node.text.startswith(b"%"):
             edits = len(node.text) - len(node.text.lstrip(b"%"))
             word = lowered(self._literal(node.text[edits:-edits]))
-            return self._term(scope, lambda column: column.postings.similar_to(word, edits, self._work))
+            self.work.charge(2 * len(word))
+            return self._term(scope, expansions.similar_to(word, edits))
         if (expand := self._maybe_expansion(node, lowered)) is not None:
             return self._term(scope, expand)
         if not (word := lowered(self._literal(node.text))):
             return self._empty(scope)
         if word in self._stopwords:
             return None
-        if self._search.is_verbatim:
-            return self._term(scope, partial(_only, word))
-        return self._term(scope, lambda column: column.variants_of(word, self._search.language))
+        stem = stem_of(word, self.search.language or self._schema.language)
+        stemmed = partial(expansions.variants_of, word, stem, self._schema.language)
+        return self._term(scope, _only(word), None if self.search.is_verbatim else stemmed)
 
-    def _term(self, scope: Sequence[TextColumn], terms_of: Callable[[TextColumn], list[bytes]]) -> Term:
-        self._work.charge(10 * len(scope))
-        self.terms.append(Term(len(self.terms), [(each, terms_of(each)) for each in scope], self._work))
+    def _term(self, scope: Sequence[Field], plain: Expansion, stemmed: Expansion | None = None) -> Term:
+        self.work.charge(5 + len(scope))
+        by_field = [(each, plain if "NOSTEM" in each.flags else stemmed or plain) for each in scope]
+        self.terms.append(Term(len(self.terms), by_field))
         return self.terms[-1]
 
-    def _phrase(self, text: bytes, scope: Sequence[TextColumn]) -> Matcher | None:
+    def _phrase(self, text: bytes, scope: Sequence[Field]) -> Matcher | None:
         if not text:
             return self._empty(scope)
         words = [each for each in words_of(text) if each not in self._stopwords]
-        terms = [self._term(scope, partial(_only, each)) for each in dict.fromkeys(words)]
+        terms = [self._term(scope, _only(each)) for each in dict.fromkeys(words)]
         return matchers.Phrase(terms, words, scope) if len(words) > 1 else terms[0] if terms else None
 
-    def _empty(self, columns: Sequence[TermColumn]) -> Matcher:
-        if not any(each.indexes_empty for each in columns):
+    def _empty(self, fields: Sequence[Field]) -> Matcher:
+        if not any("INDEXEMPTY" in each.flags for each in fields):
             raise CommandError("Use `INDEXEMPTY` in field creation in order to index and query for empty strings")
-        return matchers.AnyOf([Among(each.postings.union((b"",), self._work)) for each in columns])
+        return HasTerm([(each, _only(EMPTY)) for each in fields])
 
-    def _tags(self, column: TagColumn, choices: list[Word | Phrase | Pattern]) -> Matcher:
-        tags = []
-        self._work.charge(3 * len(choices))
+    def _tags(self, field: Field, choices: list[Word | Phrase | Pattern]) -> Matcher:
+        tags, found, normalize = [], [], partial(normalized_tag, field)
+        self.work.charge(3 * len(choices))
         for each in choices:
-            if not isinstance(each, Phrase) and (expand := self._maybe_expansion(each, column.normalized)):
-                tags += expand(column)
+            if not isinstance(each, Phrase) and (expand := self._maybe_expansion(each, normalize)):
+                found.append((field, expand))
             elif tag := unescaped(each.text) if isinstance(each, Phrase) else self._literal(each.text):
-                tags.append(column.normalized(tag))
+                tags.append(normalize(tag))
             else:
-                self._empty([column])
+                self._empty([field])
                 tags.append(b"")
-        return Among() if "NOINDEX" in column.field.flags else Among(column.postings.union(tags, self._work))
+        return (
+            AnyOf()
+            if "NOINDEX" in field.flags
+            else HasTerm([*found, (field, partial(expansions.equal_to, [*dict.fromkeys(tags)]))])
+        )
 
     # Ranges.
 
@@ -219,41 +249,39 @@ class Binding:
         return math.nan if (number := self._number(word[1:])) == inward else math.nextafter(number, inward)
 
     def _range(self, node: query.Range, attributes: dict[bytes, bytes]) -> Matcher:
-        column, words = self.column(node.field, NUMERIC, GEO, VECTOR), node.words
+        field, words = self.field(node.field, NUMERIC, GEO, VECTOR), node.words
         matcher: Matcher
-        if isinstance(column, GeoColumn) and len(words) == 4:
-            matcher = self._circle(column, words)
-        elif type(column) is NumberColumn and len(words) in (1, 2):
+        if field.kind == GEO and len(words) == 4:
+            matcher = self._circle(field, words)
+        elif field.kind == NUMERIC and len(words) in (1, 2):
             low, high = self._bound(words[0], math.inf), self._bound(words[-1], -math.inf)
-            matcher = matchers.Between(column, low, high) if low <= high else Among()
-        elif column.field.kind == VECTOR and len(words) == 3 and words[0].lower() == b"vector_range":
-            if (radius := self._number(words[1])) < 0 and column.options.metric != "IP":
+            matcher = matchers.Between(field, low, high) if low <= high else AnyOf()
+        elif field.vector is not None and len(words) == 3 and words[0].lower() == b"vector_range":
+            if (radius := self._number(words[1])) < 0 and field.vector.metric != "IP":
                 raise CommandError("ERR the radius of a vector range must not be negative")
-            matcher = WithinDistance(partial(column.within, self.vector(column, words[2]), radius))
+            matcher = WithinDistance(field, self._distances(field, words[2]), radius)
             if b"yield_distance_as" in attributes:
-                self.distances[distance_name(node.field, attributes, self._search.parameters)] = matcher
+                self.distances[distance_name(node.field, attributes, self.search.parameters)] = matcher
         else:
-            raise CommandError(f"Syntax error in the range of the {column.field.kind} field `{_shown(node.field)}`")
-        return Among() if "NOINDEX" in column.field.flags else matcher
+            raise CommandError(f"Syntax error in the range of the {field.kind} field `{_shown(node.field)}`")
+        return AnyOf() if "NOINDEX" in field.flags else matcher
 
-    def _circle(self, column: GeoColumn, words: list[bytes]) -> Matcher:
+    def _circle(self, field: Field, words: list[bytes]) -> Matcher:
         center = maybe_point(b"%b,%b" % (self._value(words[0]), self._value(words[1])))
         radius, meters = self._number(words[2]), METERS.get(self._value(words[3]).lower())
         if center is None or meters is None or not 0 <= radius < math.inf:
             raise CommandError(
                 "Syntax error: a circle is a valid longitude and latitude, a radius, and m, km, mi or ft"
             )
-        return matchers.Near(column, center, radius * meters)
+        return matchers.Near(field, center, radius * meters)
 
-    def vector(self, column: Any, word: bytes) -> Any:
-        """The vector in a parameter, for a VECTOR field. Raises CommandError."""
-        from redraft.search.vectors import maybe_vector
-
-        if not word.startswith(b"$") or (vector := maybe_vector(column.options, self._value(word))) is None:
-            size = f"{column.options.dimensions} finite numbers of the type {column.options.element_type}"
+    def _distances(self, field: Field, word: bytes) -> Distances:
+        assert field.vector is not None
+        if not word.startswith(b"$") or (vector := maybe_vector(field.vector, self._value(word))) is None:
+            size = f"{field.vector.dimensions} finite numbers of the type {field.vector.element_type}"
             raise CommandError(f"Error parsing vector similarity query: expected a parameter with {size}")
-        return vector
+        return Distances(field.vector, vector)
 
 
-def _only(word: bytes, column: TextColumn) -> list[bytes]:
-    return [word]
+def _only(term: bytes) -> Expansion:
+    return partial(expansions.equal_to, (term,))

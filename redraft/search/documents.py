@@ -12,7 +12,7 @@ from redraft.errors import CommandError
 from redraft.keyspace.cold.marker import Cold, type_name_of
 from redraft.keyspace.database import Database
 from redraft.search.numbers import maybe_number, maybe_point
-from redraft.search.schema import GEO, NUMERIC, TAG, VECTOR, Field, Schema
+from redraft.search.schema import GEO, NUMERIC, TAG, TEXT, VECTOR, Field, Schema
 from redraft.values import codec
 from redraft.values.hash import Hash
 from redraft.values.hash_view import visible
@@ -27,6 +27,7 @@ Cell = float | bytes | None
 MAX_REPEATS = 2
 """The matches of a path may be this multiple of their document."""
 ABSENT = cast(bytes, object())
+_STRINGS = (TAG, TEXT)
 
 
 class InvalidDocumentError(Exception):
@@ -37,6 +38,12 @@ class Source:
     """A key's value."""
 
     _work = 0.0
+    irregular: tuple[bytes, ...] = ()
+    """After `field_values`: the fields for which an aggregation loads something else than their first value."""
+
+    def deadlines(self, schema: Schema) -> list[int]:
+        """The deadlines of the schema's fields, including past ones."""
+        return []
 
     def take_work(self) -> float:
         """The work (`search.work`) of decoding and of paths since the last call."""
@@ -45,9 +52,6 @@ class Source:
 
     def field_values(self, schema: Schema) -> list[list[Any]]:
         """The values for each field: strings, numbers, points or vectors. Raises InvalidDocumentError."""
-        return [[_converted(field, each) for each in self._raw_values(field)] for field in schema.fields]
-
-    def _raw_values(self, field: Field) -> list[Any]:
         raise NotImplementedError
 
     def get(self, identifier: bytes, *, as_array: bool) -> bytes | None:
@@ -66,7 +70,7 @@ class Source:
 
 def _converted(field: Field, value: Any) -> Any:
     if field.vector is not None:
-        from redraft.search.vectors import maybe_vector
+        from redraft.search.index.vectors import maybe_vector
 
         result: Any = maybe_vector(field.vector, value)
     elif field.kind == NUMERIC:
@@ -82,8 +86,17 @@ class _HashSource(Source):
     def __init__(self, value: Hash, now_ms: int) -> None:
         self._stored, self._value = value, visible(value, now_ms)
 
-    def _raw_values(self, field: Field) -> list[Any]:
-        return [] if (found := self._value.get(field.identifier)) is None else [found]
+    def field_values(self, schema: Schema) -> list[list[Any]]:
+        get = self._value.get
+        return [
+            []
+            if (found := get(each.identifier)) is None
+            else [found if each.kind in _STRINGS else _converted(each, found)]
+            for each in schema.fields
+        ]
+
+    def deadlines(self, schema: Schema) -> list[int]:
+        return [found for each in schema.fields if (found := self._stored.deadline(each.identifier)) is not None]
 
     def get(self, identifier: bytes, *, as_array: bool) -> bytes | None:
         return ABSENT if (found := self._value.get(identifier)) is None else found
@@ -106,11 +119,16 @@ class _JsonSource(Source):
         self._work += walk.steps
         return [match[0] for match in matches]
 
+    def field_values(self, schema: Schema) -> list[list[Any]]:
+        return [[_converted(field, each) for each in self._raw_values(field)] for field in schema.fields]
+
     def _raw_values(self, field: Field) -> list[Any]:
         try:
             matches = self._matches(field.identifier)
         except CommandError as error:
             raise InvalidDocumentError(error.text) from None
+        is_string = bool(matches) and type(matches[0]) is str
+        has_match = bool(matches)
         if field.kind == VECTOR and len(matches) == 1 and type(matches[0]) is list:
             is_nested = bool(matches[0]) and type(matches[0][0]) is list
             matches = matches[0] if is_nested else matches
@@ -118,7 +136,10 @@ class _JsonSource(Source):
             matches = matches[0]
         if len(matches) > 1 and sum(map(_length, matches)) > MAX_REPEATS * self._document.text_bytes:
             raise InvalidDocumentError(f"the path of the field {field.name.decode('latin-1')} repeats too many values")
-        return [_scalar(field, each) for each in matches if each is not None]
+        values = [_scalar(field, each) for each in matches if each is not None]
+        if has_match and (len(values) != 1 if field.kind == NUMERIC else field.kind in _STRINGS and not is_string):
+            self.irregular += (field.name,)
+        return values
 
     def get(self, identifier: bytes, *, as_array: bool) -> bytes | None:
         if identifier in ROOTS:
@@ -182,4 +203,9 @@ def maybe_source(database: Database, key: bytes, schema: Schema, now_ms: int) ->
         value = codec.decode(database.cold_store.read(database.generation, key))[0]
     elif type(value) is Packed:
         value = unpack(value)
-    return _JsonSource(value) if schema.is_json else _HashSource(value, now_ms)
+    return source_of(value, now_ms)
+
+
+def source_of(value: Any, now_ms: int) -> Source:
+    """A live hash or JSON document."""
+    return _JsonSource(value) if isinstance(value, Document) else _HashSource(value, now_ms)

@@ -1,271 +1,216 @@
-"""Answers a coordinator's requests (`messages`) from one replica, which may be in the middle of a speculation."""
+"""Answers a coordinator's requests (`messages`) from a snapshot of one replica, in steps."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from itertools import islice, takewhile
-from typing import Any
+from collections import deque
+from collections.abc import Callable, Collection
 
-from pyroaring import BitMap
+import numpy
 
-from redraft.errors import CommandError, UncatchableError
-from redraft.keyspace.cold.marker import Cold
-from redraft.keyspace.indexes import Definition
-from redraft.keyspace.keyspace import Keyspace
-from redraft.resp.budget import TOO_LARGE, ReplyBudget
-from redraft.search import messages
-from redraft.search.binding import VECTOR_ATTRIBUTES, Binding, require_attributes
-from redraft.search.columns import NumberColumn, TagColumn
-from redraft.search.documents import ABSENT, Cell, Source, maybe_source
-from redraft.search.index import Index, index_of
-from redraft.search.messages import Answer, Count, Describe, Fetch, Load, Progress, Rank, Row, Search, Statistics
-from redraft.search.numbers import maybe_number
-from redraft.search.ordering import first_positions
-from redraft.search.query_syntax import distance_name, parse_query
-from redraft.search.schema import NUMERIC, VECTOR
-from redraft.search.scoring import scores_of
-from redraft.search.work import Work
-from redraft.slots import key_slot
+from redraft.errors import CommandError
+from redraft.resp.budget import TOO_LARGE
+from redraft.search import neighbours
+from redraft.search.binding import Binding
+from redraft.search.index import old_values
+from redraft.search.index.columns import Array
+from redraft.search.index.layouts import TERMS, VALUES
+from redraft.search.index.segments import Table
+from redraft.search.index.snapshot import Snapshot
+from redraft.search.loading import Loader
+from redraft.search.messages import Answer, Count, Fetch, More, Rank, Request, Row, Search, Statistics, row_bytes
+from redraft.search.ordering import Merge, RowSource, distance_order, row_order
+from redraft.search.partial_groups import PartialGroups, can_group
+from redraft.search.progress import progress_of
+from redraft.search.ranking import Ranked
+from redraft.search.schema import VECTOR
+from redraft.search.scoring import Scorer
+from redraft.search.work import Steps, limited
 
-INLINE_KEYS = 256
-"""A search indexes this many keys itself, and those that this tick has written. For more it waits."""
-MAX_KEPT_ANSWERS, MAX_KEPT_BYTES = 32, 64 << 10
-COUNTED_KEYS = 10_000
-NO_MEMORY = "OOM the index cannot be built, because this node is out of memory"
-NOT_COMMITTED = "ERR an index on this many keys cannot be searched in the transaction that creates it"
+BATCH_ROWS, BATCH_BYTES = 512, 256 << 10
 
 
-def answer(
-    keyspace: Keyspace, definition: Definition, request: messages.Request, data: bytes, now_ms: int,
-    replies: ReplyBudget,
-) -> bytes:  # fmt: skip
-    """The encoded answer to a request, whose encoding is `data`. Raises ColdReadError."""
-    index = index_of(keyspace, definition)
-    try:
-        if not _catch_up(keyspace, definition, index):
-            if isinstance(request, Describe) and not index.is_built:
-                return messages.encode(Answer(definition, progress=_progress_of_build(index)))
-            if index.lacks_memory:
-                raise CommandError(NO_MEMORY)
-            return messages.encode(Answer(definition, is_behind=True))
-        index.is_awaited = False
-        execution = _Execution(keyspace, index, now_ms, Work(request.max_work), replies)
-        if (encoded := index.answers.get((data, now_ms))) is None:
-            encoded = messages.encode(execution.answer(definition, request))
-            if len(data) + len(encoded) < MAX_KEPT_BYTES:
-                if len(index.answers) >= MAX_KEPT_ANSWERS:
-                    del index.answers[next(iter(index.answers))]
-                index.answers[data, now_ms] = encoded
-    except UncatchableError:
-        raise
-    except CommandError as error:
-        return messages.encode(Answer(definition, error.text))
-    return encoded
+class Execution:
+    """The requests of one command. Implements `keyspace.indexes.OpenSearch`."""
 
+    def __init__(self, snapshot: Snapshot, limit_bytes: Callable[[], int], *, streams: bool) -> None:
+        """If it `streams`, an answer has one batch of rows, and `More` gets the next."""
+        self._snapshot, self._schema = snapshot, snapshot.index.schema
+        self._limit_bytes, self._streams = limit_bytes, streams
+        self.idle_sweeps = 0
+        self._binding: Binding | None = None
+        self._merge = Merge([], None, 0)
+        self._pending: deque[Row] = deque()
+        self._loader: Loader | None = None
+        self._releases_keys = self._is_closed = False
 
-def _catch_up(keyspace: Keyspace, definition: Definition, index: Index) -> bool:
-    """Bring an index up to date, unless that is better left to the background. Raises CommandError."""
-    if not index.is_behind:
-        return True
-    undo_log = keyspace.undo_log
-    if undo_log is not None and not undo_log.keeps_index(definition, index.database):
-        try:
-            return index.catch_up(1 << 62, Work())
-        except UncatchableError:
-            raise
-        except CommandError:
-            raise CommandError(NOT_COMMITTED) from None
-    max_keys = INLINE_KEYS + keyspace.indexes.marks
-    if len(index.stale) > max_keys or index.lacks_memory or not index.catch_up(max_keys):
-        index.is_awaited = True
-        return False
-    return True
+    @property
+    def is_lost(self) -> bool:
+        """Whether its steps must not continue."""
+        return self._is_closed or self._snapshot.index.is_dropped
 
+    def retains_too_much(self) -> bool:
+        """Whether it is the oldest reader of too many replaced values."""
+        values = self._snapshot.index.old_values
+        is_over = values.memory_bytes > old_values.MAX_BYTES and not values.released
+        return is_over and values.readers[:1] == [self._snapshot.reader]
 
-def _progress_of_build(index: Index) -> Progress:
-    """The keys are not counted by prefix if that would take long."""
-    database, keys = index.database, 0
-    for prefix in index.prefixes:
-        keys += len([*takewhile(lambda key: key.startswith(prefix), islice(database.keys_from(prefix), COUNTED_KEYS))])  # noqa: B023
-        if keys >= COUNTED_KEYS:
-            keys = database.size
-            break
-    return Progress(
-        len(index.numbers), max(1, keys - len(index.numbers)), 0, index.memory_bytes(), len(index.failures), None
-    )
+    def replaced_segments(self) -> dict[object, int]:
+        """The segments that the index itself no longer needs, with their sizes."""
+        current = {*self._snapshot.index.segments}
+        return {each: each.size_bytes for each, _ in self._snapshot.versions if each not in current}
 
+    def close(self) -> None:
+        """Release the snapshot."""
+        self._is_closed = True
+        self._snapshot.close()
 
-def _may_differ_from_operand(text: Cell, column: object, load: Load) -> bool:
-    """Whether a text from a JSON document may stand for another value. This spares most strings a second lookup."""
-    if not isinstance(text, bytes):
-        return False
-    return load.as_arrays or type(column) is NumberColumn or maybe_number(text) is not None
+    def answer(self, request: Request) -> Steps[Answer]:
+        """Raises CommandError, ColdReadError."""
+        yield from self._snapshot.prepare()
+        return (yield from limited(self._answer(request), request.max_work))
 
-
-class _Execution:
-    """One request, on an index that is up to date."""
-
-    def __init__(self, keyspace: Keyspace, index: Index, now_ms: int, work: Work, replies: ReplyBudget) -> None:
-        self._index, self._now_ms, self._work, self._replies = index, now_ms, work, replies
-        self._hidden_slots = keyspace.hidden()
-        self._visible, self._excluded = index.visible(self._hidden_slots, now_ms, work)
-        self._loaded_bytes = 0
-
-    def answer(self, definition: Definition, request: messages.Request) -> Answer:
+    def _answer(self, request: Request) -> Steps[Answer]:
         match request:
             case Count():
-                return Answer(definition, statistics=self._count(request.search))
+                return Answer(statistics=(yield from self._count(request.search)))
             case Rank():
-                total, rows = self._rank(request)
-                return Answer(definition, total=total, rows=rows)
+                return (yield from self._next_rows((yield from self._rank(request))))
             case Fetch():
-                return Answer(definition, rows=[self._load(Row(key), request.load) for key in request.keys])
-        return Answer(definition, progress=self._progress())
+                self._merge, self._pending = Merge([], None, 0), deque(map(Row, request.keys))
+                self._loader, self._releases_keys = Loader(self._snapshot, request.load), False
+                return (yield from self._next_rows())
+            case More():
+                return (yield from self._next_rows())
+        return Answer(progress=(yield from progress_of(self._snapshot)))
 
-    def _progress(self) -> Progress:
-        index, hidden = self._index, self._hidden_slots
-        failed = [
-            key for key in index.database.existing([*index.failures], self._now_ms) if key_slot(key) not in hidden
-        ]
-        first = (min(failed), index.failures[min(failed)]) if failed else None
-        terms = sum([len(each.postings.documents) for each in index.text_columns])
-        return Progress(len(self._visible), 0, terms, index.memory_bytes(), len(failed), first)
+    def _bind(self, search: Search) -> Steps[Binding]:
+        if self._binding is None or self._binding.search != search:
+            self._binding = Binding(self._schema, search)
+            yield self._binding.work.done
+        return self._binding
 
-    def _bind(self, search: Search) -> tuple[Binding, Any]:
-        binding = Binding(self._index, search, self._work)
-        return binding, binding.bind(parse_query(search.text, search.dialect).filter)
-
-    def _count(self, search: Search) -> Statistics:
-        binding, excluded, columns = self._bind(search)[0], self._excluded, self._index.text_columns
-        self._work.charge(len(excluded) * len(columns) / 20)
-        lengths = [each.total_length - sum(map(each.lengths.__getitem__, excluded)) for each in columns]
-        frequencies = [each.documents.difference_cardinality(excluded) for each in binding.terms]
-        return Statistics(len(self._visible), lengths, frequencies)
+    def _count(self, search: Search) -> Steps[Statistics]:
+        terms, fields = (yield from self._bind(search)).terms, self._schema.text_fields()
+        documents, lengths, frequencies = 0, [0] * len(fields), [0] * len(terms)
+        for table, visible, _ in self._snapshot.views:
+            documents += int(numpy.count_nonzero(visible))
+            for at, field in enumerate(fields):
+                lengths[at] += int(
+                    (table.columns[TERMS, field.name].derived["lengths"] * visible).sum(dtype=numpy.int32)
+                )
+                yield 10 + len(visible) / 1000
+            for at, term in enumerate(terms):
+                if (found := (yield from term.select(table, visible))) is not None:
+                    frequencies[at] += int(numpy.count_nonzero(found))
+        return Statistics(documents, lengths, frequencies)
 
     # Ranking.
 
-    def _rank(self, request: Rank) -> tuple[int, list[Row]]:
-        index, search, work = self._index, request.search, self._work
-        (binding, matcher), nearest = self._bind(search), parse_query(search.text, search.dialect).nearest
-        within = self._visible
-        if search.keys is not None:
-            within = within & BitMap([index.numbers[key] for key in search.keys if key in index.numbers])
-        matches = matcher.select(within, work)
-        for each in binding.distances.values():  # which matches it has seen depends on this shard's estimates
-            if unseen := matches - BitMap(each.distances):
-                each.select(unseen, work)
-        distances = {name: each.distances for name, each in binding.distances.items()}
-        total = len(matches)
-        if nearest is not None:
-            require_attributes(nearest.attributes, VECTOR_ATTRIBUTES)
-            column = binding.column(nearest.field, VECTOR)
-            found = column.nearest(binding.vector(column, nearest.vector), request.rows, matches, work)
-            distances[distance_name(nearest.field, nearest.attributes, search.parameters)] = found
-            matches = BitMap(self._first([*found], [*found.values()], request.rows, descending=False))
-        self._require_fields(request, distances)
-        if not request.rows:
-            return total, []
-        work.charge(len(matches) * 0.4)
-        numbers = list(matches)
-        sort_values = None if request.sort_by is None else self._sort_values(request.sort_by, numbers, distances)
-        if sort_values is not None:
-            values = dict(zip(numbers, sort_values, strict=True)) if len(numbers) <= request.rows else None
-            numbers = self._first(numbers, sort_values, request.rows, descending=request.descending)
-            sort_values = (
-                list(map(values.get, numbers)) if values else self._sort_values(request.sort_by, numbers, distances)
-            )
-            matches = BitMap(numbers)
-        scores = {}
-        if request.statistics is not None:
-            scores = scores_of(index, request.scorer, request.statistics, matcher.scored(matches, 1.0, work), work)
-        if sort_values is None:
-            by_score = [scores.get(each, 0.0) for each in numbers] if scores else [None] * len(numbers)
-            numbers = self._first(numbers, by_score, request.rows, descending=True)
-        work.charge(len(numbers) * (3 + sum([0.5 + len(name) / 50 for name in distances])))
-        default = 0.0 if request.statistics is not None else index.schema.score
-        rows = [Row(index.keys[each], scores.get(each, default)) for each in numbers]
-        for row, number, value in zip(rows, numbers, sort_values or [None] * len(rows), strict=True):
-            row.sort_value = value
-            row.distances = {name: found[number] for name, found in distances.items() if number in found}
-            if request.load is not None:
-                self._load(row, request.load)
-        return total, rows
+    def _rank(self, request: Rank) -> Steps[int]:
+        """Prepare the rows, and return the number of matches."""
+        binding = yield from self._bind(request.search)
+        matcher, nearest, matches, total = binding.matcher, binding.nearest, [], 0
+        self._require_fields(request, [*binding.distances, *([nearest.name] if nearest else [])])
+        for table, visible, _ in self._snapshot.views:
+            if (yield from matcher.may_match(table)) and (
+                mask := (yield from matcher.select(table, visible))
+            ) is not None:
+                total += int(numpy.count_nonzero(mask))
+                matches += [(table, mask)] if request.rows else []
+        self._loader = None if request.load is None else Loader(self._snapshot, request.load)
+        self._pending.clear()
+        is_in_key_order = not (nearest or request.grouping or request.statistics or request.sort_by is not None)
+        self._releases_keys = request.is_last and is_in_key_order
+        scorer = None if request.statistics is None else Scorer(self._schema, request.scorer, request.statistics, matcher)
+        search, sources = (yield from self._search_nearest(binding, request.rows, matches)), list[RowSource]()
+        for table, mask in matches:
+            distances = {}
+            if nearest is not None and search is not None:
+                positions, distances[nearest.name] = yield from search.results(
+                    table.columns[VALUES, nearest.field.name]
+                )
+            else:
+                positions = self._ungrouped(request, table, mask, sources)
+            if len(positions):
+                (ranked := Ranked(table, positions, self._schema.score, self._loader)).distances = distances
+                yield from self._order(request, binding, scorer, ranked)
+                sources.append(ranked.take)
+            yield 5 + len(positions) / 1000
+        order = distance_order(nearest.name) if nearest else row_order(request.sort_by, request.descending)
+        self._merge = Merge(sources, None if request.grouping else order, request.rows)
+        return total
 
-    def _first(self, numbers: list[int], values: Sequence[Any], count: int, *, descending: bool) -> list[int]:
-        keys = list(map(self._index.keys.__getitem__, numbers))
-        return [numbers[at] for at in first_positions(values, keys, count, descending=descending)]
+    def _search_nearest(
+        self, binding: Binding, count: int, matches: list[tuple[Table, Array]]
+    ) -> Steps[neighbours.Nearest | None]:
+        if (nearest := binding.nearest) is None:
+            return None
+        name = VALUES, nearest.field.name
+        vectors = sum([len(each.table.columns[name].values) for each in self._snapshot.views])
+        search = neighbours.Nearest(
+            nearest.distances, count, nearest.ef if vectors > neighbours.MAX_EXACT_VECTORS else None
+        )
+        for table, mask in matches:
+            yield from search.add(table.columns[name], mask)
+        return search
+
+    def _ungrouped(self, request: Rank, table: Table, mask: Array, sources: list[RowSource]) -> Array:
+        """Add a source for the documents that can be grouped here, and return the others."""
+        positions, loader = mask.nonzero()[0], self._loader
+        if request.grouping is None or loader is None or not can_group(table, request.grouping, loader):
+            return positions
+        if (irregular := loader.maybe_irregular(table, positions)) is not None:
+            (mask := mask.copy())[positions[irregular]] = False
+        sources.append(PartialGroups(table, mask, request.grouping, loader).take)
+        return positions[:0] if irregular is None else positions[irregular]
+
+    def _order(self, request: Rank, binding: Binding, scorer: Scorer | None, ranked: Ranked) -> Steps[None]:
+        nearest, sort_by, in_range = binding.nearest, request.sort_by, {}
+        for name, each in binding.distances.items():
+            in_range[name] = (yield from each.measure(ranked.table, ranked.mask()))[ranked.positions]
+        ranked.distances = in_range | ranked.distances
+        if sort_by in ranked.distances:
+            ranked.sort_values = ranked.distances[sort_by]
+        elif sort_by is not None:
+            yield from ranked.read_sort_values(binding.field(sort_by), self._snapshot)
+        if nearest is not None:
+            yield from ranked.keep_first(ranked.distances[nearest.name], request.rows)
+        elif ranked.sort_values is not None:
+            yield from ranked.keep_first(
+                -ranked.sort_values if request.descending else ranked.sort_values, request.rows
+            )
+        if scorer is not None:
+            ranked.scores = (yield from scorer.scores(ranked.table, ranked.mask()))[ranked.positions]
+        if nearest is None and sort_by is None:
+            yield from ranked.keep_first(None if ranked.scores is None else -ranked.scores, request.rows)
 
     def _require_fields(self, request: Rank, distances: Collection[bytes]) -> None:
-        columns = self._index.columns
+        kinds = {each.name: each.kind for each in self._schema.fields}
         sorted_by = () if request.sort_by is None else (request.sort_by,)
         for name in [*sorted_by, *(request.load.required if request.load else ())]:
-            if name not in distances and (name not in columns or columns[name].field.kind == VECTOR):
-                problem = "is a vector: use a KNN distance instead" if name in columns else "not loaded nor in schema"
+            if name not in distances and kinds.get(name, VECTOR) == VECTOR:
+                problem = "is a vector: use a KNN distance instead" if name in kinds else "not loaded nor in schema"
                 raise CommandError(f"Property `{name[:64].decode('latin-1')}` {problem}")
         for name in distances:
-            if name in columns:
+            if name in kinds:
                 raise CommandError(f"Property `{name[:64].decode('latin-1')}` already exists in schema")
 
-    def _sort_values(self, name: Any, numbers: list[int], distances: dict[bytes, dict[int, float]]) -> list[Cell]:
-        if name in distances:
-            return list(map(distances[name].get, numbers))
-        column = self._index.columns[name]
-        if (values := column.maybe_sort_values(numbers)) is not None:
-            return values
-        self._work.charge(5 * len(numbers))
-        texts = [self._get(self._source(self._index.keys[each]), column.field.identifier) for each in numbers]
-        return [None if each is ABSENT else each for each in texts]
+    # Delivering rows.
 
-    # Loading.
-
-    def _source(self, key: bytes) -> Source:
-        stored = self._index.database.stored(key)
-        self._work.charge(40 + stored.counted_bytes / 200 if isinstance(stored, Cold) else 8)
-        if (source := maybe_source(self._index.database, key, self._index.schema, self._now_ms)) is None:
-            raise CommandError("ERR a key of the results has changed")  # only for a predicted request
-        self._work.charge(source.take_work())
-        return source
-
-    def _get(self, source: Source, identifier: bytes, *, as_array: bool = False) -> Cell:
-        value = source.get(identifier, as_array=as_array)
-        self._work.charge(source.take_work())
-        return value
-
-    def _load(self, row: Row, load: Load) -> Row:
-        """Fill in a row's fields and operands."""
-        key, fields, source = row.key, row.fields, None
-        operands = {*load.operands} if self._index.schema.is_json else ()
-        self._work.charge(len(load.fields))
-        for identifier, name in load.fields:
-            column = self._index.columns.get(identifier)
-            if (value := self._maybe_stored(column, key, load)) is None:
-                source, path = source or self._source(key), column.field.identifier if column else identifier
-                value = self._get(source, path, as_array=load.as_arrays)
-                if name in operands and _may_differ_from_operand(value, column, load):
-                    row.operands = row.operands or {}
-                    row.operands[name] = self._counted(name, source.operand(path))
-                    self._work.charge(source.take_work())
-            if value is not ABSENT:
-                fields[name] = self._counted(name, value)
-        for name, text in (source or self._source(key)).everything(as_array=load.as_arrays) if load.is_whole else ():
-            column = self._index.columns.get(name) if load.as_numbers else None
-            number = maybe_number(text) if column is not None and column.field.kind == NUMERIC else None
-            fields.setdefault(name, self._counted(name, text if number is None else number))
-        return row
-
-    def _maybe_stored(self, column: Any, key: bytes, load: Load) -> Any:
-        """A field's value, if the index has it exactly."""
-        if column is None or key not in self._index.numbers or (self._index.schema.is_json and load.as_arrays):
-            return None
-        stored = column.stored[self._index.numbers[key]]
-        if type(column) is NumberColumn and load.as_numbers and type(stored) is float:
-            return stored
-        return stored if type(column) is TagColumn and not self._index.schema.is_json else None
-
-    def _counted(self, name: bytes, value: Cell) -> Cell:
-        size = len(name) + (len(value) if isinstance(value, bytes) else 8) + 16
-        self._loaded_bytes += size
-        self._work.charge(0.3 + size / 2000)
-        if self._replies.exceeds_limit(self._loaded_bytes):
-            raise CommandError(TOO_LARGE)
-        return value
+    def _next_rows(self, total: int = 0) -> Steps[Answer]:
+        rows, pending, loader, size, max_bytes = list[Row](), self._pending, self._loader, 0, self._limit_bytes()
+        while True:
+            if not pending:
+                pending += yield from self._merge.take()
+                yield len(pending)
+            if not pending or (self._streams and (len(rows) >= BATCH_ROWS or size >= BATCH_BYTES)):
+                break
+            rows.append(row := pending.popleft())
+            if loader is not None and row.partials is None and loader.needs_document(row):
+                yield loader.from_document(row, max_bytes)
+            if (size := size + row_bytes(row)) > max_bytes:
+                raise CommandError(TOO_LARGE)
+        if self._releases_keys and rows and self._snapshot.reader is not None:
+            self._snapshot.reader.next_key = rows[-1].key + b"\0"
+        yield size / 2000
+        return Answer(total=total, rows=rows, has_more=bool(pending))

@@ -1,229 +1,336 @@
-"""The conditions of a query, bound to an index (`binding`).
+"""The conditions of a query, bound to a schema (`binding`).
 
-A condition selects among given candidates. An intersection starts with its smallest operand, so that a query costs
-about as much as its most selective part.
+A condition selects among the documents of one segment, which are given as a mask. An intersection starts with its
+cheapest operands, and ends as soon as nothing is left.
 """
 
 from __future__ import annotations
 
+import enum
 import math
-from collections.abc import Callable, Iterator, Sequence
-from functools import cached_property
+from bisect import bisect_left
+from collections.abc import Sequence
 from operator import attrgetter
-from typing import NamedTuple
+from typing import Any, NamedTuple, TypeAlias
 
-from pyroaring import BitMap
+import numpy
 
-from redraft.search.columns import GeoColumn, NumberColumn, TextColumn, delimited
+from redraft.search.expansions import Expansion
+from redraft.search.index.columns import Array, Column
+from redraft.search.index.layouts import GAP, TERMS, VALUES, Name
+from redraft.search.index.postings import postings_of
+from redraft.search.index.segments import MAX_DOCUMENTS, Table
+from redraft.search.neighbours import Distances
 from redraft.search.numbers import Point
-from redraft.search.postings import NO_DOCUMENTS
-from redraft.search.work import Work
+from redraft.search.schema import TEXT, Field
+from redraft.search.work import Steps, batches, spans
 from redraft.values.geohash import EARTH_RADIUS_M, is_within
 
-UNKNOWN = 1 << 62
-"""The estimate of a condition that is best checked last."""
-FEW_TERMS = 4
+Mask: TypeAlias = Array | None
+"""None stands for no documents. A mask that was passed or returned must not be changed."""
+
+
+class Cost(enum.IntEnum):
+    """The order of an intersection's operands."""
+
+    POSTINGS, SCAN, PER_DOCUMENT, VECTORS = range(4)
 
 
 class Scored(NamedTuple):
-    """Documents that get a term's score."""
+    """Documents that get a term's score, if they have it."""
 
     term: Term
-    documents: BitMap
+    documents: Array
     weight: float
+
+
+def _unless_empty(mask: Array) -> Mask:
+    return mask if numpy.count_nonzero(mask) else None
 
 
 class Matcher:
     """Matches every document."""
 
-    estimate = UNKNOWN
-    """At least about the number of matches."""
+    cost = Cost.POSTINGS
+    children: Sequence[Matcher] = ()
 
-    def select(self, within: BitMap, work: Work) -> BitMap:
-        """The matches among some documents. Neither set may be changed."""
+    def may_match(self, table: Table) -> Steps[bool]:
+        """A cheap test that rules out most segments for a selective query."""
+        yield 0
+        return True
+
+    def select(self, table: Table, within: Array) -> Steps[Mask]:
+        """The matches among some documents."""
+        yield 0
         return within
 
-    def scored(self, matches: BitMap, weight: float, work: Work) -> Iterator[Scored]:
+    def scored(self, table: Table, matches: Array, weight: float) -> Steps[list[Scored]]:
         """The terms that count for some of this condition's matches, in the order of the query."""
-        return iter(())
+        found = []
+        for child in self.children:
+            found += yield from child.scored(table, matches, weight)
+        return found
+
+    def terms(self) -> list[Term]:
+        """The words that its matches may have."""
+        return [term for child in self.children for term in child.terms()]
 
 
-class Among(Matcher):
-    """Matches known documents."""
+class Present(Matcher):
+    """Matches the documents that have a field."""
 
-    def __init__(self, documents: BitMap = NO_DOCUMENTS) -> None:
-        self.documents, self.estimate = documents, len(documents)
+    def __init__(self, column: Name) -> None:
+        self._column = column
 
-    def select(self, within: BitMap, work: Work) -> BitMap:
-        work.charge(1 + min(len(within), self.estimate) / 2000)
-        return within & self.documents
+    def select(self, table: Table, within: Array) -> Steps[Mask]:
+        yield 5 + len(within) / 2000
+        return _unless_empty(within & table.columns[self._column].present())
 
 
-class Term(Among):
+class Keys(Matcher):
+    """INKEYS."""
+
+    def __init__(self, keys: list[bytes]) -> None:
+        self._keys = keys
+
+    def select(self, table: Table, within: Array) -> Steps[Mask]:
+        found, keys = numpy.zeros(len(within), bool), table.keys
+        for batch in batches(self._keys, 128):
+            found[[at for key in batch if (at := bisect_left(keys, key)) < len(keys) and keys[at] == key]] = True
+            yield 5 + len(batch)
+        return _unless_empty(within & found)
+
+
+class HasTerm(Matcher):
+    """Matches the documents that have any of some terms."""
+
+    def __init__(self, expansions: Sequence[tuple[Field, Expansion]]) -> None:
+        self._expansions = expansions
+        self._codes: dict[int, list[tuple[Field, Column, Array]]] = {}
+
+    def codes(self, table: Table) -> Steps[list[tuple[Field, Column, Array]]]:
+        """The terms that a segment has."""
+        if (found := self._codes.get(id(table))) is None:
+            found = []
+            for field, expand in self._expansions:
+                codes = yield from expand(column := table.columns[TERMS, field.name])
+                if field.kind == TEXT and GAP in column.terms[:2]:
+                    codes = codes[codes != column.code_of(GAP)]
+                found += [(field, column, codes)] if len(codes) else []
+            if sum([len(each[2]) for each in found]) <= 1024:
+                self._codes[id(table)] = found
+        return found
+
+    def may_match(self, table: Table) -> Steps[bool]:
+        return bool((yield from self.codes(table)))
+
+    def select(self, table: Table, within: Array) -> Steps[Mask]:
+        found = numpy.zeros(len(within), bool)
+        for _, column, codes in (yield from self.codes(table)):
+            for positions, _ in postings_of(column, codes):
+                found[positions] = True
+                yield 10 + len(positions) / 200
+        yield 5
+        return _unless_empty(within & found)
+
+
+class Term(HasTerm):
     """A word of the query, with the terms that it stands for in each TEXT field. They are scored as one."""
 
-    def __init__(self, number: int, terms: Sequence[tuple[TextColumn, list[bytes]]], work: Work) -> None:
-        self.number, self._terms = number, terms
-        found = [each for column, own in terms if (each := column.postings.union(own, work))]
-        super().__init__(BitMap.union(*found) if len(found) > 1 else found[0] if found else NO_DOCUMENTS)
+    def __init__(self, number: int, expansions: Sequence[tuple[Field, Expansion]]) -> None:
+        super().__init__(expansions)
+        self.number = number
 
-    def scored(self, matches: BitMap, weight: float, work: Work) -> Iterator[Scored]:
-        yield Scored(self, matches, weight)
+    def scored(self, table: Table, matches: Array, weight: float) -> Steps[list[Scored]]:
+        yield 0
+        return [Scored(self, matches, weight)]
 
-    def frequencies(self, documents: Sequence[int], work: Work) -> list[float]:
-        """How often each document has the word, weighted by field."""
-        found = [0.0] * len(documents)
-        for column, terms in self._terms:
-            terms = [each for each in terms if each and each in column.postings.documents]
-            texts = list(map(column.text_of, documents)) if terms else []
-            work.charge(min(len(terms), 4 * FEW_TERMS) * (len(texts) / 4 + sum(map(len, texts)) / 500))
-            if len(terms) > FEW_TERMS:
-                wanted = {*terms}.__contains__
-                counts = [sum(map(wanted, each.split(b"\0"))) for each in texts]
-            else:
-                by_term = [[each.count(needle) for each in texts] for needle in [delimited((term,)) for term in terms]]
-                counts = list(map(sum, zip(*by_term, strict=True)))
-            if terms:
-                found = [total + column.field.weight * each for total, each in zip(found, counts, strict=True)]
-        return found
+    def terms(self) -> list[Term]:
+        return [self]
+
+    def frequencies(self, table: Table, within: Array) -> Steps[tuple[Array, Array]]:
+        """Those of some documents that have the word, and how often, weighted by field."""
+        found = [(f, c, codes if c.terms[0] else codes[codes > 0]) for f, c, codes in (yield from self.codes(table))]
+        if len(found) == 1 and len(found[0][2]) == 1:
+            positions, frequencies = next(postings_of(*found[0][1:]))
+            if not (is_wanted := within[positions]).all():
+                positions, frequencies = positions[is_wanted], frequencies[is_wanted]
+            yield 10 + len(is_wanted) / 200
+            return positions, found[0][0].weight * frequencies
+        totals = numpy.zeros(len(within))
+        for field, column, codes in found:
+            counts = numpy.zeros(len(within))
+            for positions, frequencies in postings_of(column, codes):
+                numpy.add.at(counts, positions, frequencies.astype(float))
+                yield 10 + len(positions) / 100
+            totals += field.weight * counts
+            yield 5 + len(within) / 500
+        positions = (within & (totals > 0)).nonzero()[0]
+        return positions, totals[positions]
 
 
 class AllOf(Matcher):
     """An intersection."""
 
     def __init__(self, children: Sequence[Matcher]) -> None:
-        self._children, self.estimate = children, min([each.estimate for each in children])
+        self.children, self._ordered = children, sorted(children, key=attrgetter("cost"))
+        self.cost = self._ordered[-1].cost
 
-    def select(self, within: BitMap, work: Work) -> BitMap:
-        for child in sorted(self._children, key=attrgetter("estimate")):
-            within = within and child.select(within, work)
+    def may_match(self, table: Table) -> Steps[bool]:
+        for child in self._ordered:
+            if not (yield from child.may_match(table)):
+                return False
+        return True
+
+    def select(self, table: Table, within: Array) -> Steps[Mask]:
+        for child in self._ordered:
+            if (found := (yield from child.select(table, within))) is None:
+                return None
+            within = found
         return within
-
-    def scored(self, matches: BitMap, weight: float, work: Work) -> Iterator[Scored]:
-        for child in self._children:
-            yield from child.scored(matches, weight, work)
 
 
 class Phrase(AllOf):
     """Consecutive words in one field."""
 
-    def __init__(self, terms: Sequence[Term], words: list[bytes], columns: Sequence[TextColumn]) -> None:
+    def __init__(self, terms: Sequence[Term], words: list[bytes], fields: Sequence[Field]) -> None:
         super().__init__(terms)
-        self._needle, self._columns = delimited(words), columns
+        self._words, self._fields, self.cost = words, fields, Cost.PER_DOCUMENT
 
-    def select(self, within: BitMap, work: Work) -> BitMap:
-        candidates, found = super().select(within, work), BitMap()
-        for column in self._columns:
-            work.charge(len(candidates) / 2 + sum(map(column.lengths.__getitem__, candidates)) / 100)
-            found.update([each for each in candidates if self._needle in column.text_of(each)])
-        return found
+    def select(self, table: Table, within: Array) -> Steps[Mask]:
+        if (candidates := (yield from super().select(table, within))) is None:
+            return None
+        positions, found, last = candidates.nonzero()[0], numpy.zeros(len(within), bool), len(self._words) - 1
+        for column in [table.columns[TERMS, each.name] for each in self._fields]:
+            codes = [*map(column.code_of, self._words)]
+            yield len(codes)
+            for rows, owners in column.rows_of(positions) if -1 not in codes else ():
+                words = column.values[rows]
+                starts = ((words[:-last] == codes[0]) & (owners[:-last] == owners[last:])).nonzero()[0]
+                for offset in range(1, len(codes)):
+                    if not len(starts := starts[words[starts + offset] == codes[offset]]):
+                        break
+                    yield 3 + len(starts) / 200
+                found[positions[owners[starts]]] = True
+                yield 30 + len(rows) / 60
+        return _unless_empty(found)
 
 
 class AnyOf(Matcher):
-    """A union."""
+    """A union. Without children it matches nothing."""
 
-    def __init__(self, children: Sequence[Matcher]) -> None:
-        self._children, self.estimate = children, min(UNKNOWN, sum([each.estimate for each in children]))
-        self._selected: list[BitMap] = []
+    def __init__(self, children: Sequence[Matcher] = ()) -> None:
+        self.children, self.cost = children, max([each.cost for each in children], default=Cost.POSTINGS)
 
-    def select(self, within: BitMap, work: Work) -> BitMap:
-        self._selected = [child.select(within, work) for child in self._children]
-        return BitMap.union(NO_DOCUMENTS, *self._selected)
+    def select(self, table: Table, within: Array) -> Steps[Mask]:
+        found = None
+        for child in self.children:
+            if (own := (yield from child.select(table, within))) is not None:
+                found = own if found is None else found | own
+        return found
 
-    def scored(self, matches: BitMap, weight: float, work: Work) -> Iterator[Scored]:
-        for child, selected in zip(self._children, self._selected, strict=False):
-            yield from child.scored(matches & selected, weight, work)
+    def scored(self, table: Table, matches: Array, weight: float) -> Steps[list[Scored]]:
+        found = []
+        for child in filter(lambda each: each.terms(), self.children):
+            if (own := matches if isinstance(child, Term) else (yield from child.select(table, matches))) is not None:
+                found += yield from child.scored(table, own, weight)
+        return found
+
+
+class Optional(AnyOf):
+    """Matches every document, and scores those that match its child."""
+
+    def select(self, table: Table, within: Array) -> Steps[Mask]:
+        return Matcher.select(self, table, within)
 
 
 class Not(Matcher):
     """A complement."""
 
     def __init__(self, child: Matcher) -> None:
-        self._child = child
+        self._child, self.cost = child, child.cost
 
-    def select(self, within: BitMap, work: Work) -> BitMap:
-        return within - self._child.select(within, work)
-
-
-class Optional(Matcher):
-    """Matches every document, and scores those that match its child."""
-
-    def __init__(self, child: Matcher) -> None:
-        self._child = child
-
-    def scored(self, matches: BitMap, weight: float, work: Work) -> Iterator[Scored]:
-        return self._child.scored(self._child.select(matches, work), weight, work)
+    def select(self, table: Table, within: Array) -> Steps[Mask]:
+        found = yield from self._child.select(table, within)
+        return within if found is None else _unless_empty(within ^ found)
 
 
-class Weighted(Matcher):
+class Weighted(AllOf):
     """Multiplies its child's scores."""
 
     def __init__(self, child: Matcher, weight: float) -> None:
-        self._child, self._weight, self.estimate = child, weight, child.estimate
+        super().__init__([child])
+        self._weight = weight
 
-    def select(self, within: BitMap, work: Work) -> BitMap:
-        return self._child.select(within, work)
-
-    def scored(self, matches: BitMap, weight: float, work: Work) -> Iterator[Scored]:
-        return self._child.scored(matches, weight * self._weight, work)
+    def scored(self, table: Table, matches: Array, weight: float) -> Steps[list[Scored]]:
+        return super().scored(table, matches, weight * self._weight)
 
 
 class Between(Matcher):
     """A numeric range, inclusive."""
 
-    def __init__(self, column: NumberColumn, low: float, high: float) -> None:
-        self._column, self._low, self._high = column, low, high
-        self._positions = column.positions_between(low, high)
-        self.estimate = len(self._positions)
+    cost = Cost.SCAN
 
-    def select(self, within: BitMap, work: Work) -> BitMap:
-        if self.estimate == self._column.entry_count:
-            return within & self._column.present
-        if self.estimate > 4 * len(within):
-            return self._checked(within, work)
-        work.charge(self.estimate / 5)
-        return within & self._column.documents_at(self._positions)
+    def __init__(self, field: Field, low: float, high: float) -> None:
+        self._column, self._low, self._high = (VALUES, field.name), low, high
 
-    def _checked(self, within: BitMap, work: Work) -> BitMap:
-        work.charge(self._column.count_values(within) / 2)
-        low, high, stored, found = self._low, self._high, self._column.stored, []
-        for each in within:
-            value = stored[each]
-            if low <= value <= high if type(value) is float else value and any(low <= one <= high for one in value):
-                found.append(each)
-        return BitMap(found)
+    def may_match(self, table: Table) -> Steps[bool]:
+        lowest, highest = table.columns[self._column].derived["range"].tolist()
+        yield 1
+        return bool(self._low <= highest and lowest <= self._high)
+
+    def select(self, table: Table, within: Array) -> Steps[Mask]:
+        column, found = table.columns[self._column], numpy.zeros(len(within), bool)
+        for span in spans(len(column.values), MAX_DOCUMENTS if column.is_single else MAX_DOCUMENTS // 8):
+            inside = (self._low <= column.values[span]) & (column.values[span] <= self._high)
+            if column.is_single:
+                found[span] = inside
+            else:
+                found[column.owners(inside.nonzero()[0] + span.start)] = True
+            yield 10 + len(inside) / (1000 if column.is_single else 30)
+        return _unless_empty(within & found)
 
 
-class Near(Between):
-    """A circle on the earth. Its candidates are in a band of latitudes."""
+class Near(Matcher):
+    """A circle on the earth. numpy's trigonometry decides only the points that are clearly inside or outside."""
 
-    def __init__(self, column: GeoColumn, center: Point, radius_m: float) -> None:
-        degrees = math.degrees(radius_m / EARTH_RADIUS_M) + 1e-9
-        super().__init__(column, center[1] - degrees, center[1] + degrees)
-        self._center, self._radius_m = center, radius_m
+    cost = Cost.PER_DOCUMENT
 
-    def select(self, within: BitMap, work: Work) -> BitMap:
-        if self.estimate < 8 * len(within):
-            work.charge(self.estimate / 5)
-            within = within & self._column.documents_at(self._positions)
-        work.charge(2 * self._column.count_values(within))
-        center, radius_m, points_of = self._center, self._radius_m, self._column.values_of
-        return BitMap([each for each in within if any(is_within(center, at, radius_m) for at in points_of(each))])
+    def __init__(self, field: Field, center: Point, radius_m: float) -> None:
+        self._column, self._center, self._radius_m = (VALUES, field.name), center, radius_m
+
+    def select(self, table: Table, within: Array) -> Steps[Mask]:
+        column, found = table.columns[self._column], numpy.zeros(len(within), bool)
+        angle, (longitude, latitude) = min(math.pi, self._radius_m / EARTH_RADIUS_M), self._center
+        limit = numpy.sin(angle / 2)
+        for span in spans(len(column.values), 4096):
+            rows = (abs(column.values[span, 1] - latitude) <= math.degrees(angle) + 1e-9).nonzero()[0] + span.start
+            rows = rows[within[column.owners(rows)]]
+            points, positions = column.values[rows], column.owners(rows)
+            across, along = numpy.sin(numpy.radians(points - (longitude, latitude)) / 2).T ** 2
+            sines = numpy.sqrt(
+                along + across * numpy.cos(numpy.radians(points[:, 1])) * numpy.cos(math.radians(latitude))
+            )
+            found[positions[sines < limit - 1e-12]] = True
+            yield 40 + len(rows) / 15
+            for at in (abs(sines - limit) <= 2e-12).nonzero()[0]:
+                point: Any = tuple(points[at].tolist())
+                found[positions[at]] |= is_within(self._center, point, self._radius_m)
+                yield 10
+        return _unless_empty(found)
 
 
 class WithinDistance(Matcher):
     """A vector range."""
 
-    estimate = UNKNOWN + 1
+    cost = Cost.VECTORS
 
-    def __init__(self, measure: Callable[[BitMap, Work], dict[int, float]]) -> None:
-        self._measure = measure
+    def __init__(self, field: Field, distances: Distances, radius: float) -> None:
+        self._column, self._distances, self._radius = (VALUES, field.name), distances, radius
 
-    @cached_property
-    def distances(self) -> dict[int, float]:
-        """Those of the documents selected so far."""
-        return {}
+    def measure(self, table: Table, within: Array) -> Steps[Array]:
+        """The distances of the matches among some documents; NaN for all others."""
+        return self._distances.within(table.columns[self._column], within, self._radius)
 
-    def select(self, within: BitMap, work: Work) -> BitMap:
-        self.distances.update(found := self._measure(within, work))
-        return BitMap(found)
+    def select(self, table: Table, within: Array) -> Steps[Mask]:
+        return _unless_empty(~numpy.isnan((yield from self.measure(table, within))))

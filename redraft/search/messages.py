@@ -9,6 +9,10 @@ import msgspec
 from redraft.keyspace.indexes import Definition
 from redraft.search.documents import Cell
 
+SNAPSHOT_LOST = (
+    "TRYAGAIN the search has lost its snapshot: a node failed, the index was dropped, or too much has changed"
+)
+
 
 class Search(msgspec.Struct, frozen=True, array_like=True):
     """A query with the options that decide its matches."""
@@ -51,6 +55,14 @@ class Load(msgspec.Struct, frozen=True, array_like=True):
     """The names of the fields that an aggregation calculates with."""
 
 
+class Grouping(msgspec.Struct, frozen=True, array_like=True):
+    """A GROUPBY that does not depend on the order of its rows. A shard may combine any of them."""
+
+    keys: list[bytes]
+    reducers: list[tuple[bytes, bytes]]
+    """Each function, with its property."""
+
+
 class _Request(msgspec.Struct, frozen=True, array_like=True):
     index: bytes
     max_work: int
@@ -84,6 +96,9 @@ class Rank(_Request, frozen=True, tag=5):
     sort_by: bytes | None = None
     descending: bool = False
     load: Load | None = None
+    grouping: Grouping | None = None
+    is_last: bool = False
+    """Whether no later request reads the documents of its rows again."""
 
 
 class Fetch(_Request, frozen=True, tag=6):
@@ -93,10 +108,26 @@ class Fetch(_Request, frozen=True, tag=6):
     load: Load
 
 
-Request: TypeAlias = Names | Exists | Describe | Count | Rank | Fetch
+class Open(_Request, frozen=True, tag=7):
+    """Take a snapshot, for requests that follow when the locks are released."""
+
+    token: int
+    load: Load
+    """Covers all that they read from documents."""
+    keeps_large: bool
+    """See `index.old_values.Reader`."""
+    accepts_progress: bool
+    """Whether an index that is being built answers with its `Progress` instead."""
 
 
-class Row(msgspec.Struct, array_like=True):
+class More(_Request, frozen=True, tag=8):
+    """Get the next rows of a snapshot's last request."""
+
+
+Request: TypeAlias = Names | Exists | Describe | Count | Rank | Fetch | Open | More
+
+
+class Row(msgspec.Struct, array_like=True, gc=False):
     """A match."""
 
     key: bytes
@@ -106,6 +137,18 @@ class Row(msgspec.Struct, array_like=True):
     fields: dict[bytes, Cell] = {}
     operands: dict[bytes, Cell] | None = None
     """The values of those `Load.operands` that are not their texts in `fields`."""
+    partials: list[list[float]] | None = None
+    """If it stands for part of a group: the state of each reducer."""
+    shard: int = 0
+    """Set by the coordinator."""
+
+
+def row_bytes(row: Row) -> int:
+    """About the size of a row's loaded values in a reply."""
+    size = len(row.sort_value) if type(row.sort_value) is bytes else 0
+    for name, value in row.fields.items():
+        size += len(name) + (len(value) if type(value) is bytes else 8) + 16
+    return size
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True):
@@ -134,6 +177,7 @@ class Answer(msgspec.Struct, array_like=True):
     statistics: Statistics | None = None
     progress: Progress | None = None
     names: list[bytes] = []
+    has_more: bool = False
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -29,7 +29,9 @@ class VectorOptions(msgspec.Struct, frozen=True, array_like=True):
     dimensions: int
     metric: str
     tuning: tuple[tuple[bytes, bytes], ...] = ()
-    """Those that only an approximate index would use."""
+    """The other parameters, by lower-case name. Only EF_RUNTIME has an effect."""
+    is_approximate: bool = False
+    """Set for HNSW from feature level 34 on."""
 
 
 class Field(msgspec.Struct, frozen=True, array_like=True):
@@ -55,6 +57,19 @@ class Schema(msgspec.Struct, frozen=True, array_like=True):
     score: float = 1.0
     stopwords: tuple[bytes, ...] | None = None
     """None for the default ones."""
+
+    def stopword_set(self) -> frozenset[bytes]:
+        """The words that are not indexed."""
+        return frozenset(DEFAULT_STOPWORDS.split() if self.stopwords is None else self.stopwords)
+
+    def text_fields(self) -> list[Field]:
+        """The TEXT fields."""
+        return [each for each in self.fields if each.kind == TEXT]
+
+    def lowers(self, field: Field) -> bool:
+        """Whether sorting and aggregating see a field in lower case."""
+        is_normalized = "SORTABLE" in field.flags and not {"UNF", "CASESENSITIVE"} & {*field.flags}
+        return is_normalized and field.kind in (TAG, TEXT) and not self.is_json
 
 
 @lru_cache(maxsize=64)

@@ -7,62 +7,75 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Sequence
+
+import numpy
 
 from redraft.common import portable_math
-from redraft.search.index import Index
-from redraft.search.matchers import Scored
+from redraft.search.index.columns import Array
+from redraft.search.index.layouts import EMPTY, GAP, TERMS
+from redraft.search.index.segments import Table
+from redraft.search.matchers import Matcher
 from redraft.search.messages import Statistics
-from redraft.search.work import Work
+from redraft.search.schema import Schema
+from redraft.search.work import Steps
 
 K1, B = 1.2, 0.75
 
 
-def scores_of(
-    index: Index, scorer: str, statistics: Statistics, scored: Iterable[Scored], work: Work
-) -> dict[int, float]:
-    """The score of each document that has one."""
-    weights = [column.field.weight for column in index.text_columns]
-    total = statistics.documents
-    lengths = [weight * each for weight, each in zip(weights, statistics.lengths, strict=True)]
-    average = math.fsum(lengths) / (total or 1) or 1  # `sum` rounds differently from Python 3.12 on
-    scores: dict[int, float] = {}
-    for term, matches, weight in scored:
-        work.charge(len(matches) * (1 + len(weights) / 4))
-        documents, with_term = list(matches), statistics.frequencies[term.number] or 1
-        frequencies = term.frequencies(documents, work)
-        idf = float(math.frexp(1 + total / with_term)[1] - 1)  # the logarithm to base 2, rounded down
-        if scorer == "BM25STD":
-            idf = portable_math.log(1 + (total - with_term + 0.5) / (with_term + 0.5))
-            norms = [K1 * (1 - B + B * each / average) for each in _lengths(index, documents)]
-            parts = [(K1 + 1) * each / (each + norm) for each, norm in zip(frequencies, norms, strict=True)]
-        elif scorer == "BM25":
-            parts = [each / (each + K1 * (0.5 + 0.5 * average)) for each in frequencies]
+class Scorer:
+    """Scores the matches of one query."""
+
+    def __init__(self, schema: Schema, name: str, statistics: Statistics, matcher: Matcher) -> None:
+        self._schema, self._name, self._statistics, self._matcher = schema, name, statistics, matcher
+        self._fields = schema.text_fields()
+        lengths = [field.weight * each for field, each in zip(self._fields, statistics.lengths, strict=True)]
+        self._average = math.fsum(lengths) / (statistics.documents or 1) or 1  # `sum` rounds differently from 3.12 on
+        self._idfs: dict[int, float] = {}
+
+    def scores(self, table: Table, matches: Array) -> Steps[Array]:
+        """The scores of a segment's documents; 0 outside the mask."""
+        scores, norms = numpy.zeros(len(matches)), (yield from self._norms(table, matches))
+        for term, documents, weight in (yield from self._matcher.scored(table, matches, 1.0)):
+            positions, frequencies = yield from term.frequencies(table, documents)
+            if self._name == "BM25STD":
+                parts = (K1 + 1) * frequencies / (frequencies + norms[positions])
+            elif self._name == "BM25":
+                parts = frequencies / (frequencies + K1 * (0.5 + 0.5 * self._average))
+            else:
+                parts = frequencies / norms[positions]
+            scores[positions] += weight * self._idf(term.number) * self._schema.score * parts
+            yield 15 + len(positions) / 100
+        return scores
+
+    def _idf(self, number: int) -> float:
+        if number not in self._idfs:
+            total, with_term = self._statistics.documents, self._statistics.frequencies[number] or 1
+            if self._name == "BM25STD":
+                self._idfs[number] = portable_math.log(1 + (total - with_term + 0.5) / (with_term + 0.5))
+            else:  # the logarithm to base 2, rounded down
+                self._idfs[number] = float(math.frexp(1 + total / with_term)[1] - 1)
+        return self._idfs[number]
+
+    def _norms(self, table: Table, matches: Array) -> Steps[Array]:
+        if self._name == "TFIDF":
+            found = yield from self._top_frequencies(table, matches)
         else:
-            norms = _top_frequencies(index, documents, work) if scorer == "TFIDF" else _lengths(index, documents)
-            parts = [each / (norm or 1) for each, norm in zip(frequencies, norms, strict=True)]
-        factor = weight * idf * index.schema.score
-        for number, part in zip(documents, parts, strict=True):
-            scores[number] = scores.get(number, 0.0) + factor * part
-    return scores
+            found = numpy.zeros(len(matches))
+            for field in self._fields:
+                found += field.weight * table.columns[TERMS, field.name].derived["lengths"]
+                yield 10 + len(matches) / 300
+        return K1 * (1 - B + B * found / self._average) if self._name == "BM25STD" else numpy.where(found, found, 1)
 
-
-def _lengths(index: Index, documents: Sequence[int]) -> list[float]:
-    totals = [0.0] * len(documents)
-    for column in index.text_columns:
-        weight, lengths = column.field.weight, column.lengths
-        totals = [total + weight * lengths[each] for total, each in zip(totals, documents, strict=True)]
-    return totals
-
-
-def _top_frequencies(index: Index, documents: Sequence[int], work: Work) -> list[float]:
-    """The weighted count of each document's most frequent word."""
-    work.charge(sum([column.lengths[each] / 4 + 3 for column in index.text_columns for each in documents]))
-    found = []
-    for number in documents:
-        weighted: dict[bytes, float] = {}
-        for column in index.text_columns:
-            for word, count in Counter(filter(None, column.text_of(number).split(b"\0"))).items():
-                weighted[word] = weighted.get(word, 0.0) + column.field.weight * count
-        found.append(max(weighted.values(), default=1.0))
-    return found
+    def _top_frequencies(self, table: Table, matches: Array) -> Steps[Array]:
+        """The weighted count of each document's most frequent word."""
+        found = numpy.zeros(len(matches))
+        for position in matches.nonzero()[0]:
+            weighted: dict[bytes, float] = {}
+            for field in self._fields:
+                column = table.columns[TERMS, field.name]
+                codes = column.values[column.starts[position] : column.starts[position + 1]].tolist()
+                for word, count in Counter(map(column.terms.__getitem__, codes)).items():
+                    weighted[word] = weighted.get(word, 0.0) + field.weight * count
+                yield 3 + len(codes) / 4
+            found[position] = max((weighted | {GAP: 0, EMPTY: 0}).values())
+        return found

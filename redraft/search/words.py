@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
+from functools import cache
+from typing import Any
 
-from redraft.search.unicode import lowered
+from redraft.search.unicode import is_letters, lowered
 
 WORD_BYTE = r"(?>[0-9A-Za-z_\x80-\xff]|\\[^\x00])"
 _WORDS = re.compile(f"{WORD_BYTE}++".encode()).findall
@@ -23,15 +25,24 @@ def words_of(text: bytes) -> list[bytes]:
     return list(map(unescaped, _WORDS(text))) if b"\\" in text else text.translate(_SEPARATED).split()
 
 
+@cache
+def _stemmer(language: str) -> Any:
+    import Stemmer
+
+    return Stemmer.Stemmer(language, 0)
+
+
+def stem_of(word: bytes, language: str) -> bytes:
+    """The stem of a word that has only letters, or else the word."""
+    return str(_stemmer(language).stemWord(word.decode())).encode() if is_letters(word) else word
+
+
 def is_within(one: str, other: str, max_edits: int) -> bool:
     """Whether the Levenshtein distance of two words is at most `max_edits`."""
     if abs(len(one) - len(other)) > max_edits:
         return False
-    row = list(range(len(other) + 1))
-    for number, letter in enumerate(one, 1):
-        previous, row = row, [number]
-        for column, each in enumerate(other):
-            row.append(min(row[-1] + 1, previous[column + 1] + 1, previous[column] + (letter != each)))
-        if min(row) > max_edits:
-            return False
-    return row[-1] <= max_edits
+    same = next((at for at, pair in enumerate(zip(one, other, strict=False)) if pair[0] != pair[1]), None)
+    if same is None or not max_edits:
+        return same is None
+    edits = ((1, 1), (1, 0), (0, 1))
+    return any(is_within(one[same + left :], other[same + right :], max_edits - 1) for left, right in edits)

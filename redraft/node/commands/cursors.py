@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -13,10 +14,12 @@ from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.levels import JSON_AND_SEARCH
 from redraft.node.node import Node, SessionContext
-from redraft.node.routing.search.aggregate import cursor_count, result_of
-from redraft.node.sessions.cursors import is_owner
-from redraft.node.sessions.gather import CHANGE, node_operation
-from redraft.resp.reply import OK
+from redraft.node.routing.search.aggregate import cursor_count, read_page
+from redraft.node.routing.search.results import Results, attributes
+from redraft.node.searches.cursors import MAX_IDLE_MS, Cursor, is_owner
+from redraft.node.sessions.gather import Policy, async_node_operation
+from redraft.resp.reply import OK, Encoded
+from redraft.search.work import NO_LIMIT, Steps, limited
 
 _cursor = partial(command, group="search", since="8.0.0", acl="search read", level=JSON_AND_SEARCH, traits="in_place")
 
@@ -27,6 +30,8 @@ class _Request(msgspec.Struct, frozen=True, array_like=True):
     user: bytes
     count: int | None
     """0 for the cursor's own; None to delete it."""
+    protocol: int = 0
+    """The one in which the page may be encoded."""
 
 
 class _Page(msgspec.Struct, frozen=True, array_like=True):
@@ -34,29 +39,58 @@ class _Page(msgspec.Struct, frozen=True, array_like=True):
     total: int = 0
     rows: list[list[tuple[bytes, Any]]] = []
     has_more: bool = False
+    encoded: bytes = b""
+    """The result, instead of `total` and `rows`."""
+    error: str = ""
 
 
-@node_operation("cursor", _Request, _Page, CHANGE)
-def _take_page(node: Node, request: _Request) -> _Page:
-    if (cursor := node.cursors.maybe_get(request.number, request.index, request.user)) is None:
-        return _Page()
-    count = 0 if request.count is None else min(len(cursor.rows), request.count or cursor.count)
-    rows = [cursor.rows.pop() for _ in range(count)]
-    if not (rows and cursor.rows):
-        del node.cursors.open[request.number]
-    return _Page(True, cursor.total, rows, bool(cursor.rows))
+def _page_of(cursor: Cursor, request: _Request) -> Steps[_Page]:
+    if request.count is None:
+        return _Page(True)
+    results = Results(request.protocol, cursor.search.state.limit_bytes)
+    has_more = yield from read_page(cursor, request.count or cursor.count, results)
+    encoded = results.reply(cursor.total).resp2 if request.protocol else b""
+    return _Page(True, cursor.total, [[*each[0][1]] for each in results.rows], has_more, encoded)
+
+
+@async_node_operation("cursor", _Request, _Page, Policy(MAX_IDLE_MS, needs_all=True))
+def _take_page(node: Node, request: _Request, respond: Callable[[_Page], None]) -> None:
+    cursors = node.searches.cursors
+    if (cursor := cursors.maybe_get(request.number, request.index, request.user)) is None:
+        respond(_Page())
+        return
+
+    def on_done(page: _Page | CommandError) -> None:
+        if isinstance(page, CommandError):
+            page = _Page(error=page.text if request.number in cursors.open else "")
+        cursor.used_ns = node.clock.monotonic_ns()
+        if not page.has_more:
+            cursors.close(request.number)
+        respond(page)
+
+    cursor.search.run(limited(_page_of(cursor, request), cursor.max_work), on_done)
+
+
+def _result_of(page: _Page) -> Reply:
+    results = Results(0, NO_LIMIT)
+    for row in page.rows:
+        results.add([attributes(row)])
+    return Encoded(page.encoded, page.encoded) if page.encoded else results.reply(page.total)
 
 
 def _ask_owner(context: SessionContext, argv: list[bytes], count: int | None) -> Reply:
     number = parse.integer(argv[3], "Bad cursor ID")
 
     def reply(pages: list[_Page]) -> Reply:
+        if error := max([each.error for each in pages]):
+            raise CommandError(error)
         if (page := next((each for each in pages if each.is_found), None)) is None:
             raise CommandError("Cursor does not exist" if count is None else f"Cursor not found, id: {number}")
-        return OK if count is None else [result_of(page.total, page.rows), number if page.has_more else 0]
+        return OK if count is None else [_result_of(page), number if page.has_more else 0]
 
     owners = [each for each in context.node.config.metadata.nodes if is_owner(each, number)]
-    return context.gather(_take_page, _Request(number, argv[2], context.session.user, count), reply, owners)
+    protocol = 0 if context.in_transaction else context.session.protocol  # a later HELLO may change it
+    return context.gather(_take_page, _Request(number, argv[2], context.session.user, count, protocol), reply, owners)
 
 
 container(

@@ -1,4 +1,4 @@
-"""Builds a replica's search indexes and reindexes their stale keys, in time slices."""
+"""Builds a replica's search indexes, reindexes their stale keys and merges their segments, in time slices."""
 
 from __future__ import annotations
 
@@ -7,14 +7,16 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from redraft.keyspace.cold.store import ColdReadError
+from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.searches.snapshots import Snapshots
 from redraft.shard.shard import Shard
 
 if TYPE_CHECKING:
-    from redraft.search.index import Index
+    from redraft.search.index.contents import Index
 
-SLICE_NS = 2_000_000
-STEP_KEYS = 4
+SLICE_WORK = 2000
+"""A slice ends after this much work (`search.work`), or as many microseconds."""
 MAX_STALE_KEYS = 10_000
 """Beyond this backlog, or while a search waits, a tick indexes more keys than it wrote, which slows the writers."""
 
@@ -22,7 +24,10 @@ MAX_STALE_KEYS = 10_000
 class Indexer:
     """The background task that maintains one replica's indexes."""
 
-    def __init__(self, node: NodeState[ShardState], shard: Shard, lacks_memory: Callable[[], bool]) -> None:
+    def __init__(
+        self, node: NodeState[ShardState], shard: Shard, lacks_memory: Callable[[], bool], snapshots: Snapshots
+    ) -> None:
+        self._snapshots = snapshots
         self._node, self._shard, self._lacks_memory = node, shard, lacks_memory
         self.schedule = node.scheduler.background.task(self.step, self.has_work)
         node.limits_changed.subscribe(lambda: shard.keyspace.library.indexes and self.schedule())
@@ -31,14 +36,16 @@ class Indexer:
         """The indexes that can make progress, with the smallest backlog first."""
         if self._shard.raft.is_halted or not self._shard.keyspace.library.indexes:
             return []
-        from redraft.search.index import index_of
+        from redraft.search.index.contents import index_of
 
         keyspace, behind = self._shard.keyspace, []
         for definition in keyspace.library.indexes.values():
-            if (index := index_of(keyspace, definition)).is_behind:
-                index.lacks_memory = not index.is_built and bool(index.numbers) and self._lacks_memory()
-                behind += [] if index.lacks_memory else [index]
-        return sorted(behind, key=lambda each: (not each.is_built, not each.is_awaited, len(each.stale)))
+            index = index_of(keyspace, definition)
+            index.lacks_memory = not index.is_built and index.size > 0 and self._lacks_memory()
+            behind += [index] if index.has_work else []
+        return sorted(
+            behind, key=lambda each: (not each.is_built, not each.is_awaited, not each.is_behind, len(each.stale))
+        )
 
     def has_work(self) -> bool:
         """Whether `step` has anything to do."""
@@ -49,14 +56,18 @@ class Indexer:
         self._node.routing_needed.emit()  # before a read-only script searches
         indexes, monotonic_ns = self._shard.keyspace.indexes, self._node.clock.monotonic_ns
         written, indexes.marks = indexes.marks, 0
+        if indexes.searches:
+            self._snapshots.watch(shard_index_of(self._shard.group), self.schedule)
         if not (behind := self._behind()):
             return
         with suppress(ColdReadError):  # the replica has halted
             for index in behind:
                 if index.is_awaited or len(index.stale) > MAX_STALE_KEYS:
-                    index.catch_up(written)
-            end_ns, steps = monotonic_ns() + SLICE_NS, SLICE_NS // 10_000  # the clock of a simulation stands still
-            while behind and steps and monotonic_ns() < end_ns:
-                steps -= 1
-                if behind[0].catch_up(STEP_KEYS):
+                    goal = index.reindexed + written
+                    while index.reindexed < goal and index.stale and not index.lacks_memory:
+                        index.step()
+            end_ns, work = monotonic_ns() + 1000 * SLICE_WORK, 0.0
+            while behind and work < SLICE_WORK and monotonic_ns() < end_ns:
+                work += behind[0].step()
+                if not behind[0].has_work:
                     del behind[0]

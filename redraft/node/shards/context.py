@@ -84,7 +84,7 @@ class ShardContext(ShardDispatch):
         )
         self.lifecycle = ReplicaLifecycle(node, self, self.delivery, self.repair, storage)
         self.ready_loop = ReadyLoop(node, self, self.delivery, self.lifecycle, self.repair, self.reads, self.forwarder)
-        self.indexer = Indexer(node, shard, lambda: node.memory.guard.is_full)
+        self.indexer = Indexer(node, shard, lambda: node.memory.guard.is_full, node.searches.snapshots)
         self._key_sorter = node.storage.key_sorter
         self._schedule_tick = node.scheduler.raft_tick.task(self._tick)
         self._idle_flush = IdleFlush(node, shard, self.flusher)

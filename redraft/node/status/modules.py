@@ -32,6 +32,8 @@ def search_section(node: Node) -> dict[str, int]:
         "search_indexing": int(not all(each.is_built for each in contents)),
         "search_stale_keys": sum([len(each.stale) for each in contents]),
         "search_used_memory_indexes": sum([each.memory_bytes() for each in contents]),
-        "search_cursors": len(node.cursors.open),
-        "search_used_memory_cursors": node.cursors.memory_bytes(),
+        "search_snapshots": sum([len(each.indexes.searches) for each in keyspaces]),
+        "search_tasks": node.searches.tasks.count,
+        "search_cursors": len(node.searches.cursors.open),
+        "search_used_memory_cursors": node.searches.cursors.memory_bytes(),
     }

@@ -22,9 +22,11 @@ from redraft.node.sessions.session import Session
 from redraft.node.sessions.unknown_outcome import is_lost_leader_error
 from redraft.node.sessions.write_refusal import is_cluster_down
 from redraft.node.stats.recorder import StatsRecorder
+from redraft.node.transactions.continuations import Continuations
 from redraft.node.transactions.execution import MAX_UNIT_BYTES, TOO_LARGE, Execution, UnitState
 from redraft.node.transactions.footprint import shards_of
 from redraft.node.transactions.operation import Operation
+from redraft.node.transactions.prediction.calls import Continuing
 from redraft.node.transactions.prediction.coverage import Discovered
 from redraft.node.transactions.sections import EXEC, MULTI
 from redraft.node.transactions.splitting import ERRORS, ReplyMerger, SubRequest, all_shards_merger, split_by_keys
@@ -109,6 +111,9 @@ def _watches_by_shard(slot_map: SlotMap, watchers: Sequence[Session]) -> dict[in
 
 class Pipeline(Operation):
     """One or more consecutive units of a client."""
+
+    _continuations: Continuations | None = None
+    _repeats = 0
 
     def __init__(
         self,
@@ -198,6 +203,7 @@ class Pipeline(Operation):
             unit.offset = start + len(used)
 
     def run(self, execution: Execution) -> None:
+        self._continuations = None
         for unit in self._units:
             if unit.refusal is None:
                 unit.reply = execution.run_unit(unit, partial(self._run_unit, execution, unit))
@@ -235,7 +241,10 @@ class Pipeline(Operation):
                     return NIL_ARRAY
         replies: list[Reply] = []
         for command, argv, database, answer in unit.steps:
-            if answer is None:
+            if command.is_coordinated:
+                self._continuations = self._continuations or Continuations(execution, self.session, self._continuing())
+                replies.append(self._continuations.run_step(execution, command, argv, database))
+            elif answer is None:
                 reply, took_ns = execution.run_step(self.session, command, argv, database)
                 replies.append(reply)
                 execution.defer(partial(self._recorder.record_speculated, self.session, command, argv, took_ns))
@@ -244,6 +253,29 @@ class Pipeline(Operation):
                 execution.publishes |= PUBLISHES in command.traits
                 replies.append(None)
         return replies if unit.is_transaction else replies[0]
+
+    def _continuing(self) -> Continuing:
+        """A write without keys may create or drop an index, so a snapshot would not outlast the operation."""
+        commands = {step.command for unit in self._units for step in unit.steps}
+        if self._postponed or any(each.kind is Kind.DATA_WRITE and not each.has_keys for each in commands):
+            return Continuing.NEVER
+        if any(each.kind is not Kind.DATA_READ or each.has_inner_calls for each in commands):
+            return Continuing.ONCE
+        return Continuing.AGAIN if self._repeats else Continuing.REPEATABLY
+
+    def _complete_after(self, continuations: Continuations) -> None:
+        for unit in self._units:
+            is_list = unit.is_transaction and isinstance(unit.reply, list)
+            if unit.refusal is None:
+                unit.reply = (
+                    [*map(continuations.resolved, unit.reply)] if is_list else continuations.resolved(unit.reply)
+                )
+        self.complete([])
+
+    def _repeat(self) -> None:
+        again = Pipeline(self.session, self.respond, self._recorder, self._units, self.watchers)
+        again.declares_no_writes, again._encoded, again._repeats = True, self._encoded, self._repeats + 1
+        self.submit(again)
 
     def refuse(self, errors: Mapping[int, str], only: Callable[[Command], bool] | None = None) -> None:
         for unit in self._units:
@@ -267,6 +299,11 @@ class Pipeline(Operation):
                 cause = CommandError(EARLIER_WRITE_FAILED)
 
     def complete(self, replies: list[bytes]) -> None:
+        if (continuations := self._continuations) is not None:
+            self._continuations = None
+            if continuations.calls and any(unit.refusal is None for unit in self._units):
+                continuations.start(self._repeats, partial(self._complete_after, continuations), self._repeat)
+                return
         encoded, recorder = self._encoded, self._recorder
         for unit in self._units:
             reply = self._reply(unit, replies)

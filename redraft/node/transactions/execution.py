@@ -19,7 +19,7 @@ from redraft.node.sessions.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.footprint import keys_by_shard, shards_of
 from redraft.node.transactions.multikey.dispatch import execute_spanning
-from redraft.node.transactions.prediction.calls import RunAborted, ShardCalls
+from redraft.node.transactions.prediction.calls import Continuing, RunAborted, ShardCalls
 from redraft.node.transactions.prediction.coverage import Coverage, Discovered
 from redraft.node.transactions.prediction.remote_shard import RemoteShard
 from redraft.node.transactions.prediction.repeated_searches import PROBES_PER_SEARCH, reindex_rolled_back
@@ -70,6 +70,8 @@ class _Refused(RunAborted):
 
 class Execution:
     """Collects the effects of one run. `close` rolls the local replicas back."""
+
+    continuing = Continuing.NEVER
 
     def __init__(
         self,

@@ -25,6 +25,9 @@ class Operation(ABC):
     computes its effects in `run`.
     """
 
+    submit: Callable[[Operation], None]
+    """Queues another operation at the same coordinator."""
+
     def __init__(self, session: Session) -> None:
         self.session = session
         self.shards: set[int] = set()

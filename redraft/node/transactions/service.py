@@ -110,7 +110,7 @@ class TransactionService:
 
     def submit(self, operation: Operation) -> None:
         """Queue an operation. It ends in a later call of `step`."""
-        operation.on_write_failed = self._node.registry.refuse_queued_writes
+        operation.on_write_failed, operation.submit = self._node.registry.refuse_queued_writes, self.submit
         if operation.session in self._traced:
             self._node.stats.requests.mark_cross_shard(operation.session)
         self.coordinator.prefetching[operation], self.is_active = None, True

@@ -9,26 +9,28 @@ from redraft.commands import errors
 from redraft.commands.command import Reply
 from redraft.commands.grammar import Found, Grammar, Option, bounded
 from redraft.errors import CommandError
-from redraft.node.routing.search.arguments import QUERY_OPTIONS, listed, max_work, parse_options, renamed, search_of
-from redraft.node.routing.search.matches import find_matches, result_map, shown
+from redraft.node.routing.search.arguments import QUERY_OPTIONS, listed, parse_options, renamed, search_of
+from redraft.node.routing.search.matches import find_matches, plan_of, rank_request
+from redraft.node.routing.search.reading import Reading, read
+from redraft.node.routing.search.results import Results, attributes
 from redraft.node.routing.search.shards import Shards, coordinated, reading_locks, search_command
 from redraft.node.routing.search.steps import STEP_OPTIONS
-from redraft.node.sessions.cursors import MAX_IDLE_MS, Cursor
-from redraft.resp.budget import reply_bytes
-from redraft.resp.reply import ByProtocol, Map
-from redraft.search.aggregation import Apply, Arrange, Group, Step, properties_of, run_steps
-from redraft.search.expressions import Record, Scope
+from redraft.node.searches.cursors import MAX_IDLE_MS, Cursor
+from redraft.search.aggregation import Apply, Arrange, Filter, Group, Matched, Pipeline, Step, properties_of
+from redraft.search.expressions import Record
 from redraft.search.functions import with_text
-from redraft.search.messages import Load, Row
-from redraft.search.work import Work
+from redraft.search.messages import Grouping, Load, Row, Search
+from redraft.search.query_syntax import parse_query
+from redraft.search.reducers import COMBINABLE
+from redraft.search.schema import NUMERIC, TAG, TEXT, Schema
+from redraft.search.work import NO_LIMIT, Steps
 
 KEY, SCORE = b"__key", b"__score"
-MAX_ROWS = 1_000_000
-ROW_BYTES = 300
+COUNTED_ROWS = 10_000
+"""If a cursor has more rows after a FILTER, they are computed once for the total and again as they are read."""
 DEFAULT_CURSOR_ROWS = 1000
 
 cursor_count = bounded(1, "ERR COUNT must be a positive number")
-ResultRow = list[tuple[bytes, Any]]
 
 
 def _load(argv: list[bytes], at: int, steps: list[Step]) -> tuple[list[tuple[bytes, bytes]] | None, int]:
@@ -70,7 +72,7 @@ def _unloaded(steps: list[Step], known: set[bytes]) -> list[bytes]:
     return needed
 
 
-def _record(row: Row, fields: list[tuple[bytes, bytes]], options: Found) -> Record:
+def _record(fields: list[tuple[bytes, bytes]], options: Found, row: Row) -> Record:
     record: Record = {**row.distances, **({SCORE: row.score} if b"addscores" in options else {})}
     for identifier, name in fields:
         if identifier == KEY:
@@ -81,7 +83,9 @@ def _record(row: Row, fields: list[tuple[bytes, bytes]], options: Found) -> Reco
             record[name] = with_text(row.operands[name], row.fields[name])
         elif name in row.fields:
             record[name] = row.fields[name]
-    return record | {name: value for name, value in row.fields.items() if name not in record}
+    for name, value in row.fields.items():
+        record.setdefault(name, value)
+    return record
 
 
 @search_command(
@@ -103,45 +107,93 @@ def aggregate(shards: Shards, argv: list[bytes]) -> Reply:
     fields = loaded + [(each, each) for each in implicit]
     is_whole = None in loads
     required = [] if is_whole else [each for each in implicit if each != KEY]
-    read = {name for step in steps for name in properties_of(step)}
+    used = {name for step in steps for name in properties_of(step)}
     stored = [each for each in fields if each[0] != KEY]
-    load = Load(stored, is_whole, query.dialect > 2, True, required, [name for _, name in stored if name in read])
-    first, wanted = steps[0] if steps else None, MAX_ROWS
-    if isinstance(first, Arrange) and not first.keys and first.count is not None:
-        wanted = min(wanted, first.offset + first.count)
-    _, total, rows = find_matches(
-        shards, argv[1], query, options, wanted, needs_scores=b"addscores" in options, load=load
-    )
-    if wanted == MAX_ROWS < total:
-        raise CommandError(f"ERR an aggregation may start from at most {MAX_ROWS} documents")
-    (work := Work(max_work(options))).charge(len(rows) * (2 + len(fields) / 2))
-    count, records = run_steps(steps, [_record(each, fields, options) for each in rows], Scope(query.parameters, work))
-    total = total if count == len(rows) and not any(isinstance(each, Group) for each in steps) else count
-    results = [[(name, shown(value)) for name, value in each.items()] for each in records]
-    if b"withcursor" not in options:
-        return result_of(total, results)
-    return _open_cursor(shards, argv[1], total, results, options[b"withcursor"])
+    load = Load(stored, is_whole, query.dialect > 2, True, required, [name for _, name in stored if name in used])
+    return read(shards, plan_of(argv[1], options, load), _Aggregation(query, options, steps, fields, load).run)
 
 
-def result_of(total: int, rows: list[ResultRow]) -> Reply:
-    """The reply with some rows."""
-    contents = list(map(Map, rows))
-    return ByProtocol(
-        [total, *contents],
-        result_map(total, [Map([(b"extra_attributes", each), (b"values", [])]) for each in contents]),
-    )
+class _Aggregation:
+    """A parsed command."""
 
+    def __init__(
+        self, query: Search, options: Found, steps: list[Step], fields: list[tuple[bytes, bytes]], load: Load
+    ) -> None:
+        self._query, self._options, self._steps, self._fields, self._load = query, options, steps, fields, load
+        self._is_in_key_order = parse_query(query.text, query.dialect).nearest is None and b"addscores" not in options
 
-def _open_cursor(shards: Shards, index: bytes, total: int, rows: list[ResultRow], options: Found) -> Reply:
-    calls, count, number = shards.calls, options.get(b"count", DEFAULT_CURSOR_ROWS), 0
-    if rest := rows[: count - 1 : -1]:
-        assert calls.session is not None
-        size = ROW_BYTES * len(rest) + reply_bytes(rest, is_regular=False)
-        number = calls.node.cursors.new_id(calls, calls.next_seed(), size)
-        idle_ms = min(MAX_IDLE_MS, options.get(b"maxidle", MAX_IDLE_MS))
-        calls.defer(
-            partial(
-                calls.node.cursors.add, number, Cursor(index, calls.session.user, rest, size, total, count, idle_ms)
-            )
+    def run(self, reading: Reading) -> Steps[Reply]:
+        results = Results(reading.protocol, reading.search.state.limit_bytes)
+        if (options := self._options.get(b"withcursor")) is not None:
+            cursor = yield from self._new_cursor(reading, options)
+            has_more = yield from read_page(cursor, cursor.count, results)
+            return [results.reply(cursor.total), reading.open_cursor(cursor) if has_more else 0]
+        total, pipeline = yield from self._start(reading, is_last=True)
+        while batch := (yield from pipeline.take()):
+            for record in batch:
+                yield results.add([attributes(record.items())])
+        return results.reply(total if pipeline.counted is None else (yield from pipeline.count()))
+
+    def _new_cursor(self, reading: Reading, options: Found) -> Steps[Cursor]:
+        count, idle_ms = (
+            options.get(b"count", DEFAULT_CURSOR_ROWS),
+            min(MAX_IDLE_MS, options.get(b"maxidle", MAX_IDLE_MS)),
         )
-    return [result_of(total, rows[:count]), number]
+        is_filtered = [type(each) for each in self._steps if isinstance(each, (Filter, Group))][-1:] == [Filter]
+        total, pipeline = yield from self._start(reading, is_last=not is_filtered)
+        cursor = Cursor(
+            reading.index, reading.session.user, reading.search, pipeline.take, total, count, idle_ms, reading.max_work
+        )
+        yield from cursor.read_ahead((COUNTED_ROWS if is_filtered else 1) if reading.streams else NO_LIMIT)
+        if pipeline.counted is not None:
+            cursor.total = yield from pipeline.count()
+        if is_filtered and cursor.source is not None:
+            yield from cursor.restart((yield from self._start(reading, is_last=True))[1].take)
+        elif cursor.source is None or pipeline.matched.has_ended:
+            reading.search.release_snapshots()
+        return cursor
+
+    def _start(self, reading: Reading, *, is_last: bool) -> Steps[tuple[int, Pipeline]]:
+        """The number of matches, and the stages. The shards do as much of the first step as they can."""
+        first, rows, begun = self._steps[0] if self._steps else None, NO_LIMIT, dict[str, Any]()
+        if (
+            isinstance(first, Group)
+            and self._is_in_key_order
+            and all(each.function in COMBINABLE for each in first.reducers)
+        ):
+            begun = {
+                "grouping": Grouping(
+                    first.keys, [(each.function, b"".join(each.properties)) for each in first.reducers]
+                )
+            }
+        elif isinstance(first, Arrange):
+            if first.keys and reading.streams and (field := self._maybe_sorted_field(reading.schema, first.keys[0][0])):
+                begun = {"sort_by": field, "descending": first.keys[0][1]}
+            rows = min(rows, first.end()) if len(first.keys) == bool(begun) else rows
+        request = rank_request(reading, self._query, self._options, rows, load=self._load, is_last=is_last, **begun)
+        total, take = yield from find_matches(reading, request, needs_scores=b"addscores" in self._options)
+        matched = Matched(take, partial(_record, self._fields, self._options))
+        return total, Pipeline(matched, self._steps, self._query.parameters, reading.search.state, is_begun=bool(begun))
+
+    def _maybe_sorted_field(self, schema: Schema, name: bytes) -> bytes | None:
+        """The field whose order in the shards is that of a property."""
+        identifiers = {identifier for identifier, each in self._fields if each == name}
+        if not self._is_in_key_order or not (
+            field := next((f for f in schema.fields if {f.name} == identifiers), None)
+        ):
+            return None
+        is_text = (
+            field.kind in (TAG, TEXT)
+            and not schema.is_json
+            and (name in self._load.required or not schema.lowers(field))
+        )
+        return field.name if is_text or field.kind == NUMERIC else None
+
+
+def read_page(cursor: Cursor, count: int, results: Results) -> Steps[bool]:
+    """Move some of a cursor's rows to a reply. Returns whether it has more. Raises CommandError."""
+    while cursor.rows and (count := count - 1) >= 0:
+        yield results.add([attributes(cursor.pop().items())])
+        if not cursor.rows:
+            yield from cursor.read_ahead(1)
+    return bool(cursor.rows)

@@ -10,7 +10,7 @@ from redraft.commands.grammar import Found, Grammar, Option, Reader, bounded, co
 from redraft.errors import CommandError
 from redraft.search.messages import Search
 from redraft.search.schema import LANGUAGES
-from redraft.search.work import MAX_WORK
+from redraft.search.work import NO_LIMIT
 
 MAX_RESULTS = 100_000
 """The limit for LIMIT's offset plus its count, and for KNN."""
@@ -99,4 +99,4 @@ def search_of(text: bytes, options: Found) -> Search:
 
 def max_work(options: Found) -> int:
     """The work that TIMEOUT allows."""
-    return int(min(MAX_WORK, 1000 * options.get(b"timeout", 0) or MAX_WORK))
+    return int(min(NO_LIMIT, 1000 * options.get(b"timeout", 0) or NO_LIMIT))

@@ -16,6 +16,7 @@ from redraft.commands.search_indexes import drop_locks
 from redraft.errors import CommandError
 from redraft.keyspace.indexes import Definition, encode_definitions
 from redraft.keyspace.key_set import INDEXES, KeySet
+from redraft.levels import NEWEST, SEARCH_SNAPSHOTS
 from redraft.node.routing.search.arguments import language, listed, not_supported, one_of, parse_options, unexpected
 from redraft.node.routing.search.shards import Shards, coordinated, search_command
 from redraft.resp.reply import OK, SetReply
@@ -70,7 +71,7 @@ _VECTOR_OPTIONS = Grammar(
 )
 
 
-def _vector(argv: list[bytes], at: int) -> tuple[VectorOptions, int]:
+def _vector(argv: list[bytes], at: int, level: int) -> tuple[VectorOptions, int]:
     if at + 1 >= len(argv):
         raise CommandError("ERR a VECTOR field needs an algorithm and parameters")
     algorithm = one_of("vector algorithm", "FLAT", "HNSW")(argv[at])
@@ -79,10 +80,11 @@ def _vector(argv: list[bytes], at: int) -> tuple[VectorOptions, int]:
     if not found.keys() >= {b"type", b"dim", b"distance_metric"}:
         raise CommandError("ERR a VECTOR field needs TYPE, DIM and DISTANCE_METRIC")
     required = found.pop(b"type"), found.pop(b"dim"), found.pop(b"distance_metric")
-    return VectorOptions(algorithm, *required, tuple((name, b"%.12g" % each) for name, each in found.items())), at
+    tuning = tuple((name, b"%.12g" % each) for name, each in found.items())
+    return VectorOptions(algorithm, *required, tuning, algorithm == "HNSW" and level >= SEARCH_SNAPSHOTS), at
 
 
-def _field(argv: list[bytes], at: int, *, is_json: bool) -> tuple[Field, int]:
+def _field(argv: list[bytes], at: int, level: int, *, is_json: bool) -> tuple[Field, int]:
     identifier = name = argv[at]
     if at + 1 == len(argv) or argv[at + 1].lower() not in _TYPE_NAMES:
         raise CommandError(
@@ -95,7 +97,7 @@ def _field(argv: list[bytes], at: int, *, is_json: bool) -> tuple[Field, int]:
     if is_json and parse_path(identifier).is_legacy:
         raise CommandError(f"ERR the path {errors.printable(identifier, 64)} must start with $")
     kind, at = _KINDS(argv[at + 1]), at + 2
-    vector, at = _vector(argv, at) if kind == VECTOR else (None, at)
+    vector, at = _vector(argv, at, level) if kind == VECTOR else (None, at)
     end = at  # a field may be named like an option, as in `weight NUMERIC`
     while end < len(argv) and not (
         end + 1 < len(argv) and argv[end + 1].lower() in _TYPE_NAMES and _starts_field(argv, end)
@@ -120,7 +122,7 @@ def _starts_field(argv: list[bytes], at: int) -> bool:
     return (run - 2 * ends_at_alias) % 2 == 1
 
 
-def parse_definition(argv: list[bytes]) -> Definition:
+def parse_definition(argv: list[bytes], level: int = NEWEST) -> Definition:
     """The definition in a call of FT.CREATE. Raises CommandError."""
     if sum(map(len, argv)) + len(argv) > MAX_DEFINITION_BYTES:
         raise CommandError(f"ERR an index definition may have at most {MAX_DEFINITION_BYTES} bytes")
@@ -129,7 +131,7 @@ def parse_definition(argv: list[bytes]) -> Definition:
         raise unexpected(_INDEX_OPTIONS, argv[at])
     is_json, fields, at = options.get(b"on") == "JSON", dict[bytes, Field](), at + 1
     while at < len(argv) and len(fields) <= MAX_FIELDS:
-        field, at = _field(argv, at, is_json=is_json)
+        field, at = _field(argv, at, level, is_json=is_json)
         if fields.setdefault(field.name, field) is not field:
             raise CommandError(f"Duplicate field in schema - {errors.printable(field.name, 64)}")
     if not 0 < len(fields) <= MAX_FIELDS:
@@ -159,7 +161,7 @@ def _creation_locks(argv: list[bytes]) -> KeySet:
 def create(shards: Shards, argv: list[bytes]) -> Reply:
     if shards.database:
         raise CommandError("Cannot create index on db != 0")
-    shards.require_access(definition := parse_definition(argv), READ)
+    shards.require_access(definition := parse_definition(argv, shards.level), READ)
     if argv[1] in (names := _names(shards)):
         raise CommandError("Index already exists")
     if len(names) >= MAX_INDEXES:
@@ -183,7 +185,7 @@ def drop(shards: Shards, argv: list[bytes]) -> Reply:
     for each in dict.fromkeys(definitions):
         shards.require_access(each, READ_WRITE if len(argv) > 2 else READ)
     shards.write(b"DROP-INDEX", argv[1], *[b"DD"] * (len(argv) - 2))
-    shards.calls.defer(partial(shards.calls.node.cursors.close_all, argv[1]))
+    shards.calls.defer(partial(shards.calls.node.searches.cursors.close_all, argv[1]))
     return OK
 
 

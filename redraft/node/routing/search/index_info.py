@@ -7,12 +7,13 @@ from typing import Any
 
 from redraft.commands.command import Reply
 from redraft.node.routing.search.definitions import UNKNOWN_INDEX
+from redraft.node.routing.search.reading import Plan, Reading, read
 from redraft.node.routing.search.shards import Shards, coordinated, reading_locks, search_command
 from redraft.resp.reply import ByProtocol, Map
 from redraft.search.messages import Describe
 from redraft.search.numbers import format_number
 from redraft.search.schema import TAG, TEXT, Field, VectorOptions, schema_of
-from redraft.search.work import MAX_WORK
+from redraft.search.work import Steps
 
 _HNSW_DEFAULTS = {b"m": b"16", b"ef_construction": b"200"}
 
@@ -49,7 +50,11 @@ def _attribute(field: Field) -> Reply:
 @search_command("FT.INFO", 2, "readonly", summary="Describe an index", syntax="index:string", locks=reading_locks)
 @coordinated
 def info(shards: Shards, argv: list[bytes]) -> Reply:
-    definition, answers = shards.read(Describe(argv[1], MAX_WORK), UNKNOWN_INDEX)
+    return read(shards, Plan(argv[1], UNKNOWN_INDEX, accepts_progress=True), _describe)
+
+
+def _describe(reading: Reading) -> Steps[Reply]:
+    answers, definition = (yield from reading.ask(Describe(reading.index, reading.max_work))), reading.definition
     schema, parts = schema_of(definition), [each.progress for each in answers if each.progress]
     documents, unindexed = sum([each.documents for each in parts]), sum([each.unindexed for each in parts])
     failures = sum([each.failures for each in parts])
@@ -66,7 +71,7 @@ def info(shards: Shards, argv: list[bytes]) -> Reply:
         (b"last indexing error key", key),
     ]
     return Map([
-        (b"index_name", argv[1]),
+        (b"index_name", reading.index),
         (b"index_options", []),
         (b"index_definition", Map(described)),
         (b"attributes", list(map(_attribute, schema.fields))),

@@ -1,58 +1,90 @@
-"""Collects the matches of a query from all shards, and formats results."""
+"""Merges the matches of a query from all shards."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+from msgspec import structs
+
 from redraft.commands import errors
-from redraft.commands.command import Reply
 from redraft.commands.grammar import Found
 from redraft.node.routing.search.arguments import SCORERS, max_work, result_count
-from redraft.node.routing.search.shards import Shards
-from redraft.resp.reply import Map
-from redraft.search.functions import Loaded
-from redraft.search.messages import Count, Load, Rank, Row, Search, Statistics
-from redraft.search.numbers import format_number
-from redraft.search.ordering import first_positions
+from redraft.node.routing.search.reading import Plan, Reading
+from redraft.search.messages import Answer, Count, Load, More, Rank, Row, Search, Statistics
+from redraft.search.ordering import Merge, RowSource, collect, distance_order, row_order, sorted_rows
 from redraft.search.query_syntax import distance_name, parse_query, substituted
-from redraft.search.schema import Schema, schema_of
+from redraft.search.work import Steps
 
 
 class Matches(NamedTuple):
-    schema: Schema
     total: int
-    rows: list[Row]
+    take: RowSource
 
 
-def find_matches(
-    shards: Shards, index: bytes, search: Search, options: Found, rows: int, *, needs_scores: bool,
-    sort_by: tuple[bytes | None, bool] = (None, False), load: Load | None = None,
-) -> Matches:  # fmt: skip
-    """The first `rows` matches: ordered by `sort_by`, or else by distance, or else by score if it `needs_scores`."""
-    query, unknown = parse_query(search.text, search.dialect), f"No such index {errors.printable(index, 128)}"
-    scorer, statistics, nearest = options.get(b"scorer", SCORERS[0]), None, query.nearest
-    if needs_scores and query.has_words and scorer != "DOCSCORE":
-        statistics = _sum(
-            [each.statistics for each in shards.read(Count(index, max_work(options), search), unknown)[1]]
-        )
-    wanted = rows if nearest is None else result_count(substituted(nearest.size, search.parameters))
-    definition, answers = shards.read(
-        Rank(index, max_work(options), search, wanted, scorer, statistics, *sort_by, load), unknown
+def plan_of(index: bytes, options: Found, load: Load) -> Plan:
+    """The plan of a command with a query."""
+    return Plan(
+        index, f"No such index {errors.printable(index, 128)}", load, max_work(options), b"withcursor" in options
     )
-    found, total = [row for each in answers for row in each.rows], sum([each.total for each in answers])
-    if nearest is not None:
-        name = distance_name(nearest.field, nearest.attributes, search.parameters)
-        total = len(found := _first(found, [row.distances[name] for row in found], wanted, descending=False))
-    if sort_by[0] is not None:
-        found = _first(found, [row.sort_value for row in found], rows, descending=sort_by[1])
-    elif nearest is None:
-        found = _first(found, [row.score for row in found], rows, descending=True)
-    return Matches(schema_of(definition), total, found[:rows])
 
 
-def _first(rows: list[Row], values: Sequence[Any], count: int, *, descending: bool) -> list[Row]:
-    return [rows[at] for at in first_positions(values, [row.key for row in rows], count, descending=descending)]
+def rank_request(reading: Reading, search: Search, options: Found, rows: int, **others: Any) -> Rank:
+    """The request for `find_matches`."""
+    return Rank(reading.index, reading.max_work, search, rows, options.get(b"scorer", SCORERS[0]), **others)
+
+
+class ShardRows:
+    """The rows of one shard for one request."""
+
+    def __init__(self, reading: Reading, shard: int, answer: Answer) -> None:
+        self._reading, self._shard, self._answer = reading, shard, answer
+
+    def take(self) -> Steps[list[Row]]:
+        """The next rows, and finally none. Raises CommandError."""
+        if self._answer.has_more and not self._answer.rows:
+            more = More(self._reading.index, self._reading.max_work)
+            (self._answer,) = yield from self._reading.ask_each({self._shard: more})
+        rows, self._answer.rows = self._answer.rows, []
+        for row in rows:
+            row.shard = self._shard
+        return rows
+
+
+def find_matches(reading: Reading, request: Rank, *, needs_scores: bool) -> Steps[Matches]:
+    """The first matches: ordered by `sort_by`, or else by distance, or else by score if it `needs_scores`."""
+    search, rows, statistics = request.search, request.rows, None
+    query, order = parse_query(search.text, search.dialect), row_order(request.sort_by, request.descending)
+    if needs_scores and query.has_words and request.scorer != "DOCSCORE":
+        statistics = _sum(
+            [each.statistics for each in (yield from reading.ask(Count(request.index, request.max_work, search)))]
+        )
+    wanted = rows if (nearest := query.nearest) is None else result_count(substituted(nearest.size, search.parameters))
+    answers = yield from reading.ask(structs.replace(request, rows=wanted, statistics=statistics))
+    sources: list[RowSource] = [
+        ShardRows(reading, *each).take for each in zip(reading.shard_indexes, answers, strict=True)
+    ]
+    if nearest is None:
+        return Matches(
+            sum([each.total for each in answers]), Merge(sources, None if request.grouping else order, rows).take
+        )
+    by_distance = distance_order(distance_name(nearest.field, nearest.attributes, search.parameters))
+    for answer in () if reading.streams else answers:  # before feature level 34, a shard uses another order
+        answer.rows.sort(key=by_distance)
+    found = yield from collect(Merge(sources, by_distance, wanted).take, reading.search.state)
+    return Matches(
+        len(found), listed_rows(found if request.sort_by is None else (yield from sorted_rows(found, order)), rows)
+    )
+
+
+def listed_rows(rows: list[Row], count: int) -> RowSource:
+    """The first rows of a list."""
+    unread = [rows]
+
+    def take() -> Steps[list[Row]]:
+        yield 0
+        return unread.pop() if unread else []
+
+    return Merge([take], None, count).take
 
 
 def _sum(parts: list[Any]) -> Statistics:
@@ -60,18 +92,3 @@ def _sum(parts: list[Any]) -> Statistics:
         [*map(sum, zip(*[getattr(each, name) for each in parts], strict=True))] for name in ("lengths", "frequencies")
     )
     return Statistics(sum([each.documents for each in parts]), lengths, frequencies)
-
-
-def shown(value: Any) -> Reply:
-    """A field's value in a reply."""
-    if isinstance(value, Loaded):
-        return shown(value.text)
-    if isinstance(value, tuple):
-        return list(map(shown, value))
-    return format_number(value) if isinstance(value, float) else value
-
-
-def result_map(total: int, results: list[Map]) -> Map:
-    """A result in RESP3."""
-    head = [(b"attributes", []), (b"format", b"STRING")]
-    return Map([*head, (b"results", results), (b"total_results", total), (b"warning", [])])

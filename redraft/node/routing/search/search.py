@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from redraft.commands.command import Reply
@@ -11,18 +13,23 @@ from redraft.node.routing.search.arguments import (
     MAX_RESULTS,
     QUERY_OPTIONS,
     listed,
-    max_work,
     parse_options,
     renamed,
     result_count,
     search_of,
 )
-from redraft.node.routing.search.matches import find_matches, result_map, shown
+from redraft.node.routing.search.matches import ShardRows, find_matches, plan_of, rank_request
+from redraft.node.routing.search.reading import Reading, read
+from redraft.node.routing.search.results import Results, attributes
 from redraft.node.routing.search.shards import Shards, coordinated, reading_locks, search_command
-from redraft.resp.reply import ByProtocol, Map
 from redraft.search.documents import Cell
-from redraft.search.messages import Fetch, Load, Row
+from redraft.search.messages import Fetch, Load, Row, Search
+from redraft.search.ordering import collect
 from redraft.search.query_syntax import parse_query
+from redraft.search.state import State
+from redraft.search.work import Steps, batches
+
+FETCHED_ROWS = 256
 
 
 def _sort_order(argv: list[bytes], at: int, state: object) -> tuple[tuple[bytes, bool], int]:
@@ -45,7 +52,7 @@ _OPTIONS = Grammar(
 
 @search_command(
     "FT.SEARCH", -3, "readonly", summary="Find the documents that match a query", locks=reading_locks,
-    complexity="O(N) where N is the number of matches of the most selective condition.",
+    complexity="O(N) where N is the number of matches of its conditions.",
     syntax="index:string query [NOCONTENT] [VERBATIM] [NOSTOPWORDS] [WITHSCORES] [WITHSORTKEYS] "
     "[FILTER field min max]... [GEOFILTER field longitude latitude radius unit]... "
     "[INKEYS count name...] [INFIELDS count field...] [RETURN count {identifier [AS name]}...] [LANGUAGE language] "
@@ -58,52 +65,60 @@ def search(shards: Shards, argv: list[bytes]) -> Reply:
     (offset, count), query = options.get(b"limit", (0, 10)), search_of(argv[2], options)
     if offset + count > MAX_RESULTS:
         raise CommandError(f"ERR the offset and count of LIMIT may add up to at most {MAX_RESULTS}")
-    sort_by = options.get(b"sortby", (None, False))
-    is_ranked = sort_by[0] is None and parse_query(query.text, query.dialect).nearest is None
-    needs_scores = count > 0 and (is_ranked or b"withscores" in options)
-    schema, total, rows = find_matches(
-        shards, argv[1], query, options, count and offset + count, needs_scores=needs_scores, sort_by=sort_by
-    )
-    rows = rows[offset:]
     returned = [each for fields in options[b"return"] for each in fields] if b"return" in options else None
-    if b"nocontent" in options or returned == []:
-        return _reply(total, rows, None, options)
-    is_sorted_json = schema.is_json and sort_by[0] is not None
-    load = Load(returned or [(sort_by[0], sort_by[0])] * is_sorted_json, returned is None, query.dialect > 2)
-    fields = _fetch(shards, argv[1], [row.key for row in rows], load, max_work(options))
-    contents = []
+    returned = [] if b"nocontent" in options or not count else returned
+    sorted_by = [(name, name) for name in options.get(b"sortby", ())[:1]]
+    plan = plan_of(argv[1], options, Load([*(returned or ()), *sorted_by], returned is None))
+    parse_query(query.text, query.dialect)  # a syntax error precedes an unknown index
+    return read(shards, plan, partial(_search, query, options, returned))
+
+
+def _search(
+    query: Search, options: Found, returned: list[tuple[bytes, bytes]] | None, reading: Reading
+) -> Steps[Reply]:
+    (offset, count), (sort_by, descending) = options.get(b"limit", (0, 10)), options.get(b"sortby", (None, False))
+    is_ranked = sort_by is None and parse_query(query.text, query.dialect).nearest is None
+    request = rank_request(reading, query, options, count and offset + count, sort_by=sort_by, descending=descending)
+    matches = yield from find_matches(
+        reading, request, needs_scores=count > 0 and (is_ranked or b"withscores" in options)
+    )
+    rows = (yield from collect(matches.take, reading.search.state))[offset:]
+    is_sorted_json = reading.schema.is_json and sort_by is not None
+    load = Load(returned or [(sort_by, sort_by)] * is_sorted_json, returned is None, query.dialect > 2)
+    results = Results(reading.protocol, reading.search.state.limit_bytes)
+    for batch in batches(rows, FETCHED_ROWS if reading.streams else MAX_RESULTS):
+        needs_documents = returned is None or any(name not in batch[0].distances for name, _ in returned)
+        fields = (yield from fetch(reading, batch, load)) if needs_documents else {}
+        for row in batch:
+            yield results.add(_parts(row, fields.pop(row.key, {}), returned, options))
+    return results.reply(matches.total)
+
+
+def fetch(reading: Reading, rows: Sequence[Row], load: Load) -> Steps[dict[bytes, dict[bytes, Cell]]]:
+    """The fields of some rows, by key."""
+    requests, found = dict[int, Fetch](), dict[bytes, dict[bytes, Cell]]()
     for row in rows:
-        distances = (
-            row.distances
-            if returned is None
-            else {name: row.distances[each] for each, name in returned if each in row.distances}
+        requests.setdefault(row.shard, Fetch(reading.index, reading.max_work, [], load)).keys.append(row.key)
+    size = State(reading.search.state.limit_bytes)
+    for shard, answer in zip(requests, (yield from reading.ask_each(requests)), strict=True):
+        found |= {row.key: row.fields for row in (yield from collect(ShardRows(reading, shard, answer).take, size))}
+    return found
+
+
+def _parts(
+    row: Row, fields: dict[bytes, Cell], returned: list[tuple[bytes, bytes]] | None, options: Found
+) -> list[tuple[bytes, Any]]:
+    parts: list[tuple[bytes, Any]] = [(b"id", row.key)]
+    if b"withscores" in options:
+        parts.append((b"score", row.score))
+    if b"withsortkeys" in options:
+        value = row.sort_value
+        parts.append(
+            (b"sortkey", b"#%.17g" % value if isinstance(value, float) else None if value is None else b"$" + value)
         )
-        contents.append(
-            Map([(name, shown(each)) for name, each in ({**distances} | fields[row.key] | distances).items()])
-        )
-    return _reply(total, rows, contents, options)
-
-
-def _fetch(shards: Shards, index: bytes, keys: list[bytes], load: Load, work: int) -> dict[bytes, dict[bytes, Cell]]:
-    requests: dict[int, Fetch] = {}
-    for key in keys:
-        requests.setdefault(shards.calls.shard_of(key), Fetch(index, work, [], load)).keys.append(key)
-    return {row.key: row.fields for answer in shards.checked(shards.ask_each(requests)) for row in answer.rows}
-
-
-def _reply(total: int, rows: list[Row], contents: list[Map] | None, options: Found) -> Reply:
-    flat, results = [total], []
-    for position, row in enumerate(rows):
-        parts: list[tuple[bytes, Any]] = [(b"id", row.key)]
-        if b"withscores" in options:
-            parts.append((b"score", row.score))
-        if b"withsortkeys" in options:
-            value = row.sort_value
-            parts.append(
-                (b"sortkey", b"#%.17g" % value if isinstance(value, float) else None if value is None else b"$" + value)
-            )
-        if contents is not None:
-            parts.append((b"extra_attributes", contents[position]))
-        flat += [value for _, value in parts]
-        results.append(Map([*parts, (b"values", [])]))
-    return ByProtocol(flat, result_map(total, results))
+    if returned != []:
+        distances = row.distances
+        if returned is not None:
+            distances = {name: distances[each] for each, name in returned if each in distances}
+        parts.append(attributes(({**distances} | fields | distances).items()))
+    return parts

@@ -44,9 +44,12 @@ def answer_request(context: Context, argv: list[bytes]) -> Reply:
         return [fingerprint(argv), messages.encode(Answer(names=[*definitions]))]
     if (definition := definitions.get(request.index)) is None or isinstance(request, Exists):
         return [fingerprint(argv), messages.encode(Answer(definition))]
-    from redraft.search.execution import answer
+    from redraft.search.locked import answer
 
-    return [fingerprint(argv), answer(context.keyspace, definition, request, argv[2], context.now_ms, context.replies)]
+    return [
+        fingerprint(argv),
+        answer(context.keyspace, definition, request, argv[2], context.now_ms, context.replies.limit_bytes),
+    ]
 
 
 class _UnknownAnswerError(Exception):
@@ -76,25 +79,27 @@ class Shards:
             raise _UnknownAnswerError
         return answers
 
-    def read(self, request: Request, unknown: str) -> tuple[Definition, list[Answer]]:
-        """`ask` about an index that the user may read. Raises CommandError, with `unknown` if there is no such index.
+    def read(self, requests: Mapping[int, Request], unknown: str) -> tuple[Definition, list[Answer]]:
+        """Ask about an index that the user may read. Raises CommandError, with `unknown` if there is no such index,
+        or Postponed if a shard is not ready.
 
         An index counts only if all shards have it: a cluster-aware client flushes them one at a time.
         """
-        answers = self.ask(request)
+        answers = self.ask_each(requests)
         if (definition := answers[0].definition) is None or any(each.definition != definition for each in answers):
             raise CommandError(unknown)
         self.require_access(definition, READ)
-        return definition, self.checked(answers)
-
-    def checked(self, answers: list[Answer]) -> list[Answer]:
-        """Raise the first error among answers, or Postponed if a shard is not ready."""
         for each in answers:
             if each.error:
                 raise CommandError(each.error)
         if any(each.is_behind for each in answers):
             raise Postponed
-        return answers
+        return definition, answers
+
+    @property
+    def level(self) -> int:
+        """The feature level that all nodes support."""
+        return self.calls.node.table.log_level
 
     def require_access(self, definition: Definition, access: int) -> None:
         """Raise CommandError unless the user has this access to all keys that an index may have."""

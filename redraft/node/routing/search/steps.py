@@ -9,7 +9,7 @@ from redraft.commands import errors, parse
 from redraft.commands.grammar import Option, bounded
 from redraft.errors import CommandError
 from redraft.node.routing.search.arguments import listed, not_supported
-from redraft.search import aggregation
+from redraft.search import reducers
 from redraft.search.aggregation import Apply, Arrange, Filter, Group, Reducer, Step
 from redraft.search.expressions import parse_expression
 from redraft.search.numbers import maybe_number
@@ -75,25 +75,25 @@ def _groupby(argv: list[bytes], at: int, steps: list[Step]) -> tuple[None, int]:
         words, at = listed("REDUCE", 8)(argv, at + 2, None)
         words = [each.removeprefix(b"@") for each in words]
         name, at = _alias(argv, at, b"__generated_alias" + function + b",".join(words).lower())
-        group.reducers.append(Reducer(name, *_reducer(function, words)))
+        group.reducers.append(Reducer(name, function, *_reducer(function, words)))
     return None, at
 
 
 def _reducer(function: bytes, words: list[bytes]) -> tuple[Any, tuple[bytes, ...]]:
     match function, words:
         case b"count", []:
-            return lambda rows: float(len(rows)), ()
-        case _, [name] if function in aggregation.OF_ONE_PROPERTY:
-            return lambda rows: aggregation.OF_ONE_PROPERTY[function](rows, name), (name,)
+            return partial(reducers.Count, b""), ()
+        case _, [name] if function in reducers.OF_ONE_PROPERTY:
+            return partial(reducers.OF_ONE_PROPERTY[function], name), (name,)
         case b"quantile", [name, word] if (fraction := maybe_number(word)) is not None and 0 <= fraction <= 1:
-            return partial(aggregation.quantile, name, fraction), (name,)
+            return partial(reducers.Quantile, fraction, name), (name,)
         case b"random_sample", [name, word]:
             size = parse.integer_in(word, 0, MAX_SAMPLE, f"ERR a sample may have at most {MAX_SAMPLE} values")
-            return partial(aggregation.sample, name, size), (name,)
+            return partial(reducers.Sample, size, name), (name,)
         case b"first_value", [name, keyword, by, *order] if keyword.lower() == b"by":
             if (order := [each.lower() for each in order]) in ([], [b"asc"], [b"desc"]):
-                return partial(aggregation.first_by, name, by, order == [b"desc"]), (name, by)
-    if function in (b"count", b"quantile", b"random_sample", *aggregation.OF_ONE_PROPERTY):
+                return partial(reducers.FirstValue, name, by=by, descending=order == [b"desc"]), (name, by)
+    if function in (b"count", b"quantile", b"random_sample", *reducers.OF_ONE_PROPERTY):
         raise CommandError(f"ERR wrong arguments for the reducer {function.upper().decode()}")
     raise not_supported(function, "reducer")
 

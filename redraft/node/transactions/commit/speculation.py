@@ -173,5 +173,6 @@ class Speculation:
             if isinstance(target, RemoteShard) and target.needs_probe and (claim := self._locks.claims.get(shard)):
                 probe = target.next_probe(claim.group, claim.ticket, execution.copies_large_keys)
                 self._env.messenger.send(claim.leader, probe)
+                target.leader = claim.leader
                 self._probing.add(shard)
         yield from self._wait(lambda: not self._probing)

@@ -6,6 +6,7 @@ side effect. While `is_predicting`, replies may be wrong and of any type; an exc
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Callable, Mapping, Sequence
 from typing import NoReturn, Protocol
 
@@ -26,6 +27,29 @@ class RunAborted(BaseException):
 
 class Postponed(RunAborted):
     """A shard is not ready for the operation, which gives up its locks and is repeated after a while."""
+
+
+class Continuation:
+    """Stands for a reply that is computed after the commit, without locks."""
+
+    def start(self, on_done: Callable[[Reply], None]) -> None:
+        """Pass the reply to `on_done` in a later tick. It is `SNAPSHOT_LOST` if repeating the command may help."""
+        raise NotImplementedError
+
+    def discard(self) -> None:
+        """Undo its effects, because its reply is not sent."""
+        raise NotImplementedError
+
+
+class Continuing(enum.Enum):
+    """Whether a command may return a `Continuation`."""
+
+    NEVER = enum.auto()
+    ONCE = enum.auto()
+    """Its operation cannot be repeated."""
+    REPEATABLY = enum.auto()
+    AGAIN = enum.auto()
+    """Its operation is being repeated."""
 
 
 class ScriptUnit(Protocol):
@@ -51,6 +75,7 @@ class ShardCalls(Protocol):
     """The shards and digests of the scripts that this run has found or added."""
     publishes: bool
     """Set once this run has deferred a Pub/Sub message."""
+    continuing: Continuing
     is_predicting: bool
     """Whether this run has used a predicted reply, and will therefore be repeated."""
     is_certain: bool

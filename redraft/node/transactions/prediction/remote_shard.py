@@ -19,7 +19,7 @@ import msgspec
 from redraft.commands.command import Reply
 from redraft.commands.table import CommandTable
 from redraft.commands.tally import Lookups
-from redraft.ids import GroupId
+from redraft.ids import NO_NODE, GroupId
 from redraft.keyspace.waiters import DbKey
 from redraft.node.transactions.prediction.key_copies import KeyCopies
 from redraft.node.transactions.prediction.repeated_searches import is_search_step
@@ -64,6 +64,9 @@ class ReplyHistory:
 
 class RemoteShard:
     """Stands in for a `Trial` over the runs of one attempt."""
+
+    leader = NO_NODE
+    """The node that got the last probe."""
 
     def __init__(self, table: CommandTable, history: ReplyHistory, time_ms: int, seed: int, level: int) -> None:
         self._level = level

@@ -20,8 +20,8 @@ def reindex_rolled_back(keyspace: Keyspace) -> None:
     """Index the keys that a run has just restored, if they are too many for the next run's search. That search would
     otherwise postpone the operation, and every new attempt would end the same way."""
     for definition in keyspace.library.indexes.values():
-        from redraft.search.execution import INLINE_KEYS
-        from redraft.search.index import index_of
+        from redraft.search.index.contents import index_of
+        from redraft.search.locked import INLINE_KEYS
 
         index = index_of(keyspace, definition)
         if index.is_built and len(index.stale) > INLINE_KEYS:

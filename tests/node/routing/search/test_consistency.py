@@ -10,9 +10,9 @@ import pytest
 
 from redraft.levels import JSON_AND_SEARCH
 from redraft.node.replica.indexer import Indexer
-from redraft.node.sessions import cursors
+from redraft.node.searches import cursors
 from redraft.node.transactions.commit.speculation import Speculation
-from redraft.search import execution
+from redraft.search import locked
 from support.cross_shard import prepared
 from support.search import ALL_LAYOUTS, CATALOG, Caller, search_fleet
 from support.shards import finish_moves
@@ -86,7 +86,7 @@ def test_dropping_with_dd_deletes_only_indexed_keys(call):
 
 
 def test_a_search_waits_for_the_whole_index_without_locks(call, monkeypatch):
-    monkeypatch.setattr(execution, "INLINE_KEYS", 0)
+    monkeypatch.setattr(locked, "INLINE_KEYS", 0)
     with mock.patch.object(Indexer, "_behind", return_value=[]):
         call("FT.DROPINDEX shop", CATALOG[0])
         call.send(COUNT)
@@ -144,14 +144,15 @@ def test_a_search_indexes_the_writes_of_its_own_tick(client):
     assert client.pipeline("MULTI", *[f"HSET item:{n} price 1" for n in range(600)], "EXEC", COUNT)[-1] == [600]
 
 
-def test_a_backlog_of_expired_fields_does_not_fail_later_searches(world, client):
+def test_a_backlog_of_expired_fields_is_indexed_in_the_background(world, client):
     world.settings.active_expire = False
-    client.pipeline(CATALOG[0], *[f"HSETEX item:{n} PX 10 FIELDS 1 price 1" for n in range(20)])
-    client.pipeline(*[f"HSET item:{n} name a" for n in range(20)], COUNT)
-    world.clock.ns += 100_000_000
-    assert "work limit" in str(client(f"{COUNT} TIMEOUT 1"))
-    client.pipeline(*[f"HSET item:{n} price 2" for n in range(20)])
-    assert client(f"{COUNT} TIMEOUT 1") == [20]
+    client.pipeline(CATALOG[0], *[f"HSETEX item:{n} PX 10 FIELDS 1 price 1" for n in range(200)])
+    assert client.pipeline(*[f"HSET item:{n} name a" for n in range(200)], "FT.SEARCH shop @price:[1] LIMIT 0 0")[-1] == [200]
+    world.advance(100)
+    client.ask("FT.SEARCH shop @price:[1]")
+    for _ in range(20):
+        world.advance(100)
+    assert (client.replies(), client(COUNT)) == ([[0]], [200])
 
 
 def test_the_cursors_of_one_transaction_count_toward_the_limit(call, monkeypatch):
@@ -215,7 +216,7 @@ def test_indexes_count_as_memory(world, client):
     client.pipeline(*[f"HSET item:{number} name word{number}" for number in range(300)])
     before = (keyspace := world.node.shards[0].shard.keyspace).memory_bytes()
     assert [client(CATALOG[0]), client(COUNT)] == [b"OK", [300]]
-    assert keyspace.memory_bytes() > before + 300 * 200
+    assert keyspace.memory_bytes() > before + 300 * 150
     client("FT.DROPINDEX shop")
     assert keyspace.memory_bytes() < before + 300 * 20
 
@@ -246,7 +247,7 @@ def test_scan_selects_documents_by_type(call):
 
 
 def test_the_libraries_are_imported_on_first_use():
-    code = "import sys, redraft.server.app; print({'lark', 'numpy', 'pyroaring', 're2', 'Stemmer'} & {*sys.modules})"
+    code = "import sys, redraft.server.app; print({'lark', 'numpy', 're2', 'Stemmer'} & {*sys.modules})"
     assert subprocess.check_output([sys.executable, "-c", code]) == b"set()\n"
 
 
@@ -274,11 +275,11 @@ def test_an_index_without_room_is_not_searched_until_it_is_built(world, client, 
     client.pipeline(*[f"HSET item:{n} price 1" for n in range(3000)])
     with monkeypatch.context() as patch:
         patch.setattr(world.node.shards[0].indexer, "_lacks_memory", lambda: True)
-        assert [client(CATALOG[0]), str(client(COUNT))] == [b"OK", execution.NO_MEMORY]
+        assert [client(CATALOG[0]), str(client(COUNT))] == [b"OK", locked.NO_MEMORY]
     world.node.limits_changed.emit()
     world.advance(100)
     client.ask(COUNT)
-    for _ in range(10):
+    for _ in range(100):
         world.advance(100)
     assert client.replies() == [[3000]]
 

@@ -53,7 +53,7 @@ def test_long_parameters_and_terms_count_as_work(client, query, parameter):
 
 def test_a_transaction_builds_an_index_only_on_little_text(client, monkeypatch):
     monkeypatch.setattr(Work.__init__, "__defaults__", (1000,))
-    client("HSET", "k", "t", "word " * 2000)
+    client("HSET", "k", "t", "word " * 8000)
     replies = client.pipeline("MULTI", "FT.CREATE i SCHEMA t TEXT", *["FT.SEARCH i * LIMIT 0 0"] * 2, "EXEC")[-1]
     assert ["cannot be searched" in str(each) for each in replies] == [False, True, True]
     assert client("FT.SEARCH i * LIMIT 0 0") == [1]

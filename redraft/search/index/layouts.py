@@ -1,0 +1,125 @@
+"""The columns that a schema needs. Each is named by its role and its field."""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Container
+from functools import cache, lru_cache, partial
+from itertools import filterfalse
+from typing import Any, TypeAlias
+from zlib import crc32
+
+import numpy
+
+from redraft.search.index.columns import STRINGS, Array, Column, Layout
+from redraft.search.index.postings import invert, postings_of
+from redraft.search.index.vectors import derive_from_vectors, type_code_of
+from redraft.search.schema import GEO, NUMERIC, TAG, TEXT, Field, Schema
+from redraft.search.unicode import lowered
+from redraft.search.words import stem_of, words_of
+from redraft.search.work import Steps
+
+Name: TypeAlias = tuple[str, bytes]
+
+VALUES = "values"
+"""A field's numbers, points or vectors, or its first string."""
+TERMS = "terms"
+"""Its words or tags, with postings."""
+LOWERED = "lowered"
+"""Its first string in lower case, if it is sorted by that."""
+DEADLINE, FAILURE, IRREGULAR, FINGERPRINT = (
+    ("deadline", b""),
+    ("failure", b""),
+    ("irregular", b""),
+    ("fingerprint", b""),
+)
+"""These follow a document's fields: when its key expires, why it is left out, `Source.irregular`, and a hash of the
+rest."""
+
+GAP = b"\0"
+"""In a TEXT field's words, this separates values, and stands for a value without words."""
+EMPTY = b""
+"""The term of an empty value, with INDEXEMPTY."""
+
+
+def layouts_of(schema: Schema) -> dict[Name, Layout]:
+    """The columns of a schema."""
+    found: dict[Name, Layout] = {}
+    for source, field in enumerate(schema.fields):
+        found |= {(role, field.name): each for role, each in _field_layouts(schema, field, source).items()}
+    for at, (name, type_code) in enumerate(
+        ((DEADLINE, "q"), (FAILURE, STRINGS), (IRREGULAR, STRINGS), (FINGERPRINT, "Q"))
+    ):
+        found[name] = Layout(len(schema.fields) + at, type_code)
+    return found
+
+
+def _field_layouts(schema: Schema, field: Field, source: int) -> dict[str, Layout]:
+    if (options := field.vector) is not None:
+        derive = partial(derive_from_vectors, options)
+        return {VALUES: Layout(source, type_code_of(options), width=options.dimensions, derive=derive)}
+    if field.kind == NUMERIC:
+        return {VALUES: Layout(source, "d", derive=_derive_from_numbers)}
+    if field.kind == GEO:
+        return {VALUES: Layout(source, "d", lambda points: [array("d", each) for each in points], width=2)}
+    if field.kind == TEXT:
+        words = partial(_words, schema.stopword_set(), "INDEXEMPTY" in field.flags)
+        hash_term = _term_hasher("" if "NOSTEM" in field.flags else schema.language)
+        found = {TERMS: Layout(source, STRINGS, words, hash_term=hash_term, derive=_derive_from_words)}
+    else:
+        found = {TERMS: Layout(source, STRINGS, partial(_tags, field), derive=invert)}
+    if schema.lowers(field):
+        found[LOWERED] = Layout(source, STRINGS, lambda values: (lowered(values[0]),))
+    if field.kind == TAG or ("SORTABLE" in field.flags and LOWERED not in found):
+        found[VALUES] = Layout(source, STRINGS, (lambda values: values[:1]) if schema.is_json else None)
+    return found
+
+
+def normalized_tag(field: Field, tag: bytes) -> bytes:
+    """A tag as it is indexed."""
+    return tag if "CASESENSITIVE" in field.flags else lowered(tag)
+
+
+def _tags(field: Field, values: list[bytes]) -> list[bytes]:
+    parts = field.separator.join(values).split(field.separator) if field.separator else values
+    tags = [normalized_tag(field, each.strip()) for each in parts]
+    return tags if EMPTY not in tags or "INDEXEMPTY" in field.flags else [*filter(None, tags)]
+
+
+def _words(stopwords: Container[bytes], indexes_empty: bool, values: list[bytes]) -> list[bytes]:
+    words: list[bytes] = []
+    for value in values:
+        if words:
+            words.append(GAP)
+        words += filterfalse(stopwords.__contains__, words_of(value)) if value else [EMPTY] * indexes_empty
+    return words or [GAP]
+
+
+@cache
+def _term_hasher(language: str) -> Any:
+    """The high half of a term's hash comes from the term, and the low half from its stem."""
+    return lru_cache(1 << 16)(lambda term: crc32(term) << 32 | crc32(stem_of(term, language) if language else term))
+
+
+def terms_with_stem(column: Column, stem: bytes, language: str) -> list[int]:
+    """The codes of the words that have a stem."""
+    assert column.hashes is not None
+    codes = (column.hashes.astype(numpy.uint32) == crc32(stem)).nonzero()[0].tolist()
+    return [each for each in codes if stem_of(column.terms[each], language) == stem]
+
+
+def _derive_from_words(column: Column) -> Steps[dict[str, Array]]:
+    """The postings, and the number of each document's words."""
+    column.derived = yield from invert(column)
+    lengths = numpy.diff(column.starts)
+    markers = numpy.array([code for each in (GAP, EMPTY) if (code := column.code_of(each)) >= 0], numpy.intp)
+    for positions, frequencies in postings_of(column, markers):
+        lengths[positions] -= frequencies
+    return column.derived | {"lengths": lengths}
+
+
+def _derive_from_numbers(column: Column) -> Steps[dict[str, Array]]:
+    """The lowest and the highest number. Negative zero becomes zero."""
+    column.values += 0.0
+    yield 10 + len(column.values) / 500
+    return {"range": numpy.array([column.values.min(initial=numpy.inf), column.values.max(initial=-numpy.inf)])}
