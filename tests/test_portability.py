@@ -30,9 +30,10 @@ from redraft.commands.table import TABLE
 from redraft.common.text_parser import MAX_NESTING
 from redraft.errors import CommandError
 from redraft.levels import PORTABLE_WRITES
-from redraft.search.schema import METRICS, VECTOR, Field, VectorOptions
-from redraft.search.vectors import VectorColumn
-from redraft.search.work import Work
+from redraft.search.index.columns import Column
+from redraft.search.neighbours import Distances
+from redraft.search.schema import METRICS, VectorOptions
+from redraft.search.work import finish
 from redraft.values.json import path, text
 from support.processes import as_bytes
 from support.shell import Shell
@@ -47,7 +48,7 @@ NATIVE_MATH = {name for name in dir(math) if not name.startswith("_")} - EXACT_M
 PORTABLE_MODULES = {
     "__future__", "abc", "anycrc", "array", "binascii", "bisect", "collections", "contextlib", "copy", "dataclasses",
     "decimal", "enum", "fractions", "functools", "hashlib", "heapq", "hiredis", "itertools", "logging", "math",
-    "msgspec", "operator", "os", "pathlib", "pyroaring", "random", "re", "redraft", "sortedcontainers", "string",
+    "msgspec", "operator", "os", "pathlib", "random", "re", "redraft", "sortedcontainers", "string",
     "struct", "sys", "traceback", "typing", "weakref", "xxhash",
 }  # fmt: skip
 UNICODE_METHODS = {"casefold", "isalpha", "isalnum", "isdecimal", "isnumeric", "isprintable", "isidentifier", "title"}
@@ -63,17 +64,26 @@ REVIEWED = {
         "keyspace/key_cursors.py": ".choice", "keyspace/key_order.py": ".choices .randrange",
     },
     "Powers of integers or fractions": {
-        "commands/json/updates.py": "**", "common/portable_math.py": "pow", "search/postings.py": "**",
+        "commands/json/updates.py": "**", "common/portable_math.py": "pow",
         "values/long_double.py": "**",
     },
     "CRC-32, the calendar, and a method of bytes": {
-        "keyspace/scan_index.py": "zlib", "search/aggregation.py": "zlib", "values/scan_order.py": "zlib",
+        "keyspace/scan_index.py": "zlib", "search/reducers.py": "zlib", "values/scan_order.py": "zlib",
         "search/functions.py": "calendar datetime", "search/unicode.py": ".isalpha",
     },
-    "Capped in pyproject.toml": {"search/columns.py": "Stemmer", "values/json/path.py": "re2"},
+    "Capped in pyproject.toml": {"search/words.py": "Stemmer", "values/json/path.py": "re2"},
     "The grammar decides the result": {"common/text_parser.py": "lark"},
     "The matrix product only preselects, and distances take IEEE operations in a fixed order": {
-        "search/vectors.py": "numpy",
+        "search/index/vectors.py": "numpy", "search/neighbours.py": "numpy",
+    },
+    "Estimates that only preselect, or that serve an approximate search": {
+        "search/matchers.py": "** math.radians numpy", "search/index/quantization.py": "** math.log2 numpy",
+    },
+    "Indexing, sorting, integers, exact sums and elementwise IEEE operations": {
+        **{f"search/index/{each}.py": "numpy" for each in ("columns", "postings", "segments", "snapshot")},
+        **{f"search/{each}.py": "numpy" for each in ("execution", "loading", "partial_groups")},
+        **{f"search/{each}.py": "numpy" for each in ("progress", "ranking", "scoring")},
+        "search/index/layouts.py": "numpy zlib", "search/expansions.py": "numpy rapidfuzz",
     },
     "Statistics, or not used by commands": {
         "common/addresses.py": ".isdecimal urllib", "common/clock.py": "time", "rdb/disk_join.py": "marshal sqlite3",
@@ -250,11 +260,10 @@ def test_the_syntax_limits_and_unicode_tables_of_patterns_are_pinned():
 def test_vector_distances_are_pinned():
     random, found = Random(1).random, []
     for metric, dimensions in product(METRICS, (3, 100, 9001)):
-        column = VectorColumn(Field(b"v", b"v", VECTOR, vector=VectorOptions("FLAT", "FLOAT64", dimensions, metric)))
+        options = VectorOptions("FLAT", "FLOAT64", dimensions, metric)
         query, *vectors = (numpy.array([random() - 0.5 for _ in range(dimensions)]) for _ in range(4))
-        for number, vector in enumerate(vectors):
-            column.set(number, [vector])
-        found.append(column.nearest(query, 3, column.present, Work()))
+        steps = Distances(options, query).exact(Column(numpy.arange(4), numpy.array(vectors)), numpy.arange(3))
+        found.append(dict(enumerate(finish(steps).tolist())))
     assert digest(found) == "8eb19fa9900dec88"
 
 

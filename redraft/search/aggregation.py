@@ -232,10 +232,12 @@ class Grouped(_Collecting):
 
     def _add(self, groups: Distinct, values: tuple[Value, ...], row: Record, origin: Row | None) -> None:
         """A group is a list of its first key, its values and its accumulators."""
-        if (group := groups.get(key := sum(map(sort_key, values), ()))) is None:
-            group = [origin and origin.key, values, *[each.new(self._state) for each in self._step.reducers]]
+        if (position := groups.maybe_position(key := sum(map(sort_key, values), ()))) is None:
+            group: list[Any] = [origin and origin.key, values, *[each.new(self._state) for each in self._step.reducers]]
             groups.add(key, group, record_bytes(values) + ACCUMULATOR_BYTES * len(self._step.reducers))
-        elif origin is not None and origin.key < group[0]:
+        else:
+            group = groups.items[position]
+        if origin is not None and origin.key < group[0]:
             group[:2] = origin.key, values
         if origin is None or origin.partials is None:
             for accumulator in group[2:]:

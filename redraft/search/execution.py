@@ -121,7 +121,9 @@ class Execution:
         self._pending.clear()
         is_in_key_order = not (nearest or request.grouping or request.statistics or request.sort_by is not None)
         self._releases_keys = request.is_last and is_in_key_order
-        scorer = None if request.statistics is None else Scorer(self._schema, request.scorer, request.statistics, matcher)
+        scorer = (
+            None if request.statistics is None else Scorer(self._schema, request.scorer, request.statistics, matcher)
+        )
         search, sources = (yield from self._search_nearest(binding, request.rows, matches)), list[RowSource]()
         for table, mask in matches:
             distances = {}

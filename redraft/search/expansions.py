@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import re
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
-from functools import lru_cache, partial
-from itertools import compress, count, pairwise
+from functools import partial
+from itertools import compress, count
 from typing import TypeAlias
 
 import numpy
+from rapidfuzz.distance.Levenshtein import distance
 
 from redraft.search.index.columns import Array, Column
 from redraft.search.index.layouts import terms_with_stem
 from redraft.search.unicode import characters
-from redraft.search.words import is_within
 from redraft.search.work import STEP_WORK, Steps, batches, spans
 
 Expansion: TypeAlias = Callable[[Column], Steps[Array]]
@@ -55,23 +54,6 @@ def matching(matches: Callable[[bytes], object], cost: float, column: Column) ->
 
 
 def similar_to(word: bytes, max_edits: int) -> Expansion:
-    """The terms within a Levenshtein distance. Each has one of `max_edits` + 1 parts of the word unchanged."""
+    """The terms within a Levenshtein distance."""
     letters = characters(word)
-    ends = [len(letters) * part // (max_edits + 1) for part in range(max_edits + 2)]
-    parts = [letters[start:end][:64].encode(errors="surrogateescape") for start, end in pairwise(ends)]
-    has_part = re.compile(b"|".join(map(re.escape, parts))).search
-    is_similar = lru_cache(1 << 14)(partial(is_within, letters, max_edits=max_edits))  # segments share most terms
-
-    def expand(column: Column) -> Steps[Array]:
-        codes, work = [], 0.0
-        for code in (yield from matching(has_part, 0.4, column)).tolist():
-            if abs(len(term := characters(column.terms[code])) - len(letters)) <= max_edits:
-                work += len(letters) * (max_edits + 1)
-                codes += [code] * is_similar(term)
-            if (work := work + 1) >= STEP_WORK:
-                yield work
-                work = 0
-        yield work
-        return numpy.array(codes, numpy.intp)
-
-    return expand
+    return partial(matching, lambda term: distance(letters, characters(term), score_cutoff=max_edits) <= max_edits, 0.7)

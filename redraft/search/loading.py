@@ -32,8 +32,8 @@ class Loader:
                 role = LOWERED if name in load.required and self._schema.lowers(field) else VALUES
                 self.columns |= {name: (role, identifier)} if (role, identifier) in snapshot.index.layouts else {}
         self._others = [each for each in load.fields if each[1] not in self.columns]
-        self._irregular: set[bytes] = set()
-        """The keys that `from_columns` has skipped."""
+        self._irregular: dict[bytes, list[bytes]] = {}
+        """By key, the fields that `from_document` has to correct."""
 
     def read_fields(self) -> list[bytes] | None:
         """The fields or paths that it may read from documents; None for all."""
@@ -56,7 +56,11 @@ class Loader:
     def from_columns(self, table: Table, positions: Array, rows: list[Row]) -> Steps[None]:
         """The first step for the rows of some documents."""
         if (irregular := self.maybe_irregular(table, positions)) is not None:
-            self._irregular.update([rows[at].key for at in irregular.nonzero()[0]])
+            names = table.columns[IRREGULAR]
+            for at in irregular.nonzero()[0]:
+                codes = names.values[names.starts[positions[at]] : names.starts[positions[at] + 1]]
+                self._irregular[rows[at].key] = [names.terms[each] for each in codes.tolist()]
+                yield 3
         for name, column in self.columns.items():
             for row, cell in zip(rows, table.columns[column].cells(positions), strict=True):
                 if cell is not None:
@@ -72,9 +76,8 @@ class Loader:
         Raises CommandError, ColdReadError."""
         load, source, fields, wanted, size = self._load, self._snapshot.source(row.key), row.fields, self._others, 0
         work = Work()
-        if row.key in self._irregular:
-            self._irregular.remove(row.key)
-            wanted = load.fields
+        if irregular := self._irregular.pop(row.key, None):
+            wanted = [each for each in load.fields if each[0] in irregular or each[1] not in self.columns]
         for identifier, name in wanted:
             if (value := source.get(path := self._identifier(identifier), as_array=load.as_arrays)) is ABSENT:
                 continue

@@ -193,8 +193,10 @@ class ToList(Accumulator):
 
     def add(self, row: Record) -> None:
         for value in self._values(row):
-            if self._found.get(key := sort_key(value)) is None:
-                self._found.add(key, value, 100 + value_bytes(value))
+            if (position := self._found.maybe_position(key := sort_key(value))) is None:
+                self._found.add(key, value, 130 + value_bytes(value))
+            else:
+                self._found.items[position] = value  # equal values may differ in their text
 
     def result(self) -> Steps[Value]:
         yield 1 + len(self._found.items) / 100

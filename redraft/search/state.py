@@ -52,20 +52,20 @@ class Distinct:
 
     def __init__(self, state: State) -> None:
         self._state = state
-        self._parts: list[dict[Hashable, Any]] = [{}]
+        self._parts: list[dict[Hashable, int]] = [{}]
         self.items: list[Any] = []
 
-    def get(self, key: Hashable) -> Any:
-        """The item with a key, or None."""
+    def maybe_position(self, key: Hashable) -> int | None:
+        """Where the item with a key is in `items`."""
         return self._parts[hash(key) % len(self._parts)].get(key)
 
     def add(self, key: Hashable, item: Any, size_bytes: int) -> None:
         """Add an item with a new key. Raises CommandError."""
         self._state.grow(size_bytes)
-        self._parts[hash(key) % len(self._parts)][key] = item
+        self._parts[hash(key) % len(self._parts)][key] = len(self.items)
         self.items.append(item)
         if len(self.items) == SMALL_ITEMS:
             self._state.keep(self.items)
-            whole, self._parts = self._parts[0], [self._state.keep(dict[Hashable, Any]()) for _ in range(PARTITIONS)]
+            whole, self._parts = self._parts[0], [self._state.keep(dict[Hashable, int]()) for _ in range(PARTITIONS)]
             for each, own in whole.items():
                 self._parts[hash(each) % len(self._parts)][each] = own

@@ -35,14 +35,3 @@ def _stemmer(language: str) -> Any:
 def stem_of(word: bytes, language: str) -> bytes:
     """The stem of a word that has only letters, or else the word."""
     return str(_stemmer(language).stemWord(word.decode())).encode() if is_letters(word) else word
-
-
-def is_within(one: str, other: str, max_edits: int) -> bool:
-    """Whether the Levenshtein distance of two words is at most `max_edits`."""
-    if abs(len(one) - len(other)) > max_edits:
-        return False
-    same = next((at for at, pair in enumerate(zip(one, other, strict=False)) if pair[0] != pair[1]), None)
-    if same is None or not max_edits:
-        return same is None
-    edits = ((1, 1), (1, 0), (0, 1))
-    return any(is_within(one[same + left :], other[same + right :], max_edits - 1) for left, right in edits)

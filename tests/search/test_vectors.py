@@ -1,33 +1,45 @@
-"""Nearest neighbours are exact, wherever a vector is stored."""
+"""Nearest neighbours are exact wherever a vector is stored, unless the search is approximate."""
 
 from __future__ import annotations
 
+from unittest import mock
+
 import numpy
 import pytest
-from pyroaring import BitMap
 
-from redraft.search import vectors
-from redraft.search.schema import ELEMENT_BYTES, METRICS, VECTOR, Field, VectorOptions
-from redraft.search.work import Work
+from redraft.search.index import vectors
+from redraft.search.index.columns import Column
+from redraft.search.neighbours import Distances, Nearest
+from redraft.search.schema import ELEMENT_BYTES, METRICS, VectorOptions
+from redraft.search.work import finish
 
 DIMENSIONS = 48
 
 
-def nearest(metric, rows, order, query, among):
-    column = vectors.VectorColumn(
-        Field(b"v", b"v", VECTOR, vector=VectorOptions("FLAT", "FLOAT32", DIMENSIONS, metric))
-    )
-    for number, row in enumerate(order):
-        column.set(number, [rows[row]])
-    found = column.nearest(query, 5, BitMap(number for number, row in enumerate(order) if row in among), Work())
-    return sorted((distance, int(order[number])) for number, distance in found.items())[:5]
+def segments_of(options, rows, order, count, per_document=1):
+    found = {}
+    for part in numpy.array_split(order, count):
+        column = Column(numpy.arange(0, len(part) + 1, per_document), rows[part], is_single=per_document == 1)
+        column.derived = finish(vectors.derive_from_vectors(options, column))
+        found[column] = part[::per_document]
+    return found
+
+
+def nearest(options, segments, query, among, ef=None):
+    search, found = Nearest(Distances(options, query), 5, ef), []
+    for column, numbers in segments.items():
+        finish(search.add(column, numpy.isin(numbers, among)))
+    for column, numbers in segments.items():
+        positions, distances = finish(search.results(column))
+        found += zip(distances.tolist(), numbers[positions].tolist(), strict=True)
+    return sorted(found)[:5]
 
 
 @pytest.mark.parametrize("metric", METRICS)
 @pytest.mark.parametrize("spread", [1, 1e-6])
 @pytest.mark.parametrize("among", [range(200), range(0, 200, 17)])
-def test_results_equal_those_in_doubles_in_any_order(metric, spread, among, monkeypatch):
-    monkeypatch.setattr(vectors, "BLOCK_BYTES", 4 * DIMENSIONS * 37)
+def test_results_equal_those_in_doubles_in_any_order(metric, spread, among):
+    options = VectorOptions("FLAT", "FLOAT32", DIMENSIONS, metric)
     random = numpy.random.default_rng(1)
     rows = (1 + spread * random.normal(size=(200, DIMENSIONS))).astype("f4")
     query = random.normal(size=DIMENSIONS).astype("f4")
@@ -39,19 +51,23 @@ def test_results_equal_those_in_doubles_in_any_order(metric, spread, among, monk
     }[metric].astype("f4")
     expected = sorted((float(distances[row]), row) for row in among)[:5]
     for order in (range(200), random.permutation(200)):
-        assert nearest(metric, rows, order, query, among) == expected
+        assert nearest(options, segments_of(options, rows, order, 6), query, among) == expected
 
 
-def test_removed_vectors_free_their_memory_and_leave_the_others_in_place(monkeypatch):
-    monkeypatch.setattr(vectors, "BLOCK_BYTES", 4 * 37)
-    column = vectors.VectorColumn(Field(b"v", b"v", VECTOR, vector=VectorOptions("FLAT", "FLOAT32", 1, "L2")))
-    random, model = numpy.random.default_rng(2), {}
-    for step, number in enumerate([*range(100), *random.integers(100, size=600).tolist()]):
-        model[number] = random.integers(1000, size=random.integers(4 if step < 400 else 2)).tolist()
-        column.set(number, [numpy.array([each], "f4") for each in model[number]])
-        found = column.within(numpy.zeros(1, "f4"), 1e6, BitMap(model), Work())
-        assert found == {each: min(values) ** 2 for each, values in model.items() if values}
-    assert column.memory_bytes() == 800 + sum(map(len, model.values())) * (4 + vectors.ROW_BYTES)
+@pytest.mark.parametrize("metric", METRICS)
+@pytest.mark.parametrize(
+    ("rank", "mean", "per_document", "max_share"), [(12, 0, 1, 0.1), (12, 5, 2, 0.15), (500, 0, 1, 0.4)]
+)
+def test_an_approximate_search_finds_most_neighbours_among_few_vectors(metric, rank, mean, per_document, max_share):
+    options, random = VectorOptions("HNSW", "FLOAT32", 96, metric, is_approximate=True), numpy.random.default_rng(1)
+    rows = (mean + random.normal(size=(4030, rank)) @ random.normal(size=(rank, 96))).astype("f4")
+    segments, among = segments_of(options, rows, range(4000), 2, per_document), numpy.arange(300, 4000)
+    exact = [nearest(options, segments, each, among) for each in rows[4000:]]
+    with mock.patch.object(Distances, "bounds", autospec=True, side_effect=Distances.bounds) as bounds:
+        found = [nearest(options, segments, each, among, ef=10) for each in rows[4000:]]
+    assert sum(len({*one} & {*other}) for one, other in zip(exact, found, strict=True)) >= 0.95 * 150
+    assert sum(len(each.args[2]) for each in bounds.call_args_list) < max_share * 30 * 4000
+    assert [nearest(options, segments, each, among, ef=5000) for each in rows[4000:]] == exact
 
 
 @pytest.mark.parametrize("element_type", ELEMENT_BYTES)

@@ -139,7 +139,9 @@ class RunningSearch:
         """Call this after its last request."""
         node, holders, self.holders = self._searches.node, self.holders, {}
         for holder in dict.fromkeys(holders.values()):
-            node.network.queries.tell(CLOSE, [(each, self.token) for each in holders if holders[each] == holder], [holder])
+            node.network.queries.tell(
+                CLOSE, [(each, self.token) for each in holders if holders[each] == holder], [holder]
+            )
 
     def close(self) -> None:
         """Release everything. Its unfinished tasks fail."""

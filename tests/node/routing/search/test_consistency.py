@@ -147,7 +147,9 @@ def test_a_search_indexes_the_writes_of_its_own_tick(client):
 def test_a_backlog_of_expired_fields_is_indexed_in_the_background(world, client):
     world.settings.active_expire = False
     client.pipeline(CATALOG[0], *[f"HSETEX item:{n} PX 10 FIELDS 1 price 1" for n in range(200)])
-    assert client.pipeline(*[f"HSET item:{n} name a" for n in range(200)], "FT.SEARCH shop @price:[1] LIMIT 0 0")[-1] == [200]
+    assert client.pipeline(*[f"HSET item:{n} name a" for n in range(200)], "FT.SEARCH shop @price:[1] LIMIT 0 0")[
+        -1
+    ] == [200]
     world.advance(100)
     client.ask("FT.SEARCH shop @price:[1]")
     for _ in range(20):

@@ -211,7 +211,7 @@ def test_the_sign_of_zero_does_not_depend_on_earlier_values(client):
 @pytest.mark.parametrize(("kind", "value", "query"), [("GEO", "1,1", "[50 1 1 km]"), ("NUMERIC", 1, "[1 2]")])
 def test_each_value_of_a_document_counts_as_work(client, kind, value, query):
     client(f"FT.CREATE many ON JSON SCHEMA $[*] AS f {kind}")
-    client("JSON.SET", "k", "$", json.dumps([9] * (kind == "NUMERIC") + [value] * 3000))
+    client("JSON.SET", "k", "$", json.dumps([9] * (kind == "NUMERIC") + [value] * 40_000))
     assert "work limit" in str(client("FT.SEARCH", "many", f"@f:{query}", "NOCONTENT", "TIMEOUT", "1"))
     assert client("FT.SEARCH", "many", f"@f:{query}", "NOCONTENT")[0] == (kind == "NUMERIC")
 

@@ -1,0 +1,218 @@
+"""A search runs on snapshots in time slices. It delays nobody, and sees only the instant at which it began."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import contextmanager
+from random import Random
+from unittest import mock
+
+import pytest
+
+from redraft.node.searches import snapshots, tasks
+from redraft.search.index import old_values
+from support.search import CATALOG, Caller, search_fleet
+from support.search_samples import INDEXES, any_query, any_write, pages_of, small_sizes
+from support.shards import finish_moves
+from support.world import World
+
+SEARCH = "FT.SEARCH shop red"
+CURSOR = "FT.AGGREGATE shop * LOAD * WITHCURSOR COUNT 1"
+
+
+@pytest.fixture(params=["one shard", "remote"])
+def call(request):
+    with small_sizes():
+        caller = Caller(search_fleet(request.param))
+        caller(*CATALOG)
+        yield caller
+
+
+@contextmanager
+def suspended():
+    """Searches take their snapshots, and continue only at the end."""
+    with mock.patch.object(tasks.Tasks, "start", autospec=True) as start:
+        yield
+    for each in start.call_args_list:
+        tasks.Tasks.start(*each.args)
+
+
+def retained(fleet):
+    """The numbers of snapshots and of old values."""
+    nodes = [world.node for node, world in fleet.worlds.items() if node not in fleet.down]
+    indexes = [each.shard.keyspace.indexes for node in nodes for each in node.shards]
+    values = [len(index.old_values.by_key) for each in indexes for index in each.contents.values()]
+    return sum(len(each.searches) for each in indexes), sum(values)
+
+
+@pytest.mark.parametrize("layout", ["one shard", "remote"])
+def test_results_depend_on_neither_segments_nor_later_writes(layout):
+    """The reference runs in a transaction that drops an index, and so uses no snapshot."""
+    random, client = Random(layout), World().connect()
+    rounds = [([any_query(random) for _ in range(6)], [any_write(random) for _ in range(20)]) for _ in range(12)]
+    expected = []
+    client.pipeline(*INDEXES)
+    for queries, writes in rounds:
+        for each in [("MULTI",), ("FT.DROPINDEX", "none"), *queries, *writes]:
+            client(*each)
+        expected.append([pages_of(client, *each) for each in zip(queries, client("EXEC")[1:], strict=False)])
+    with small_sizes():
+        (writer := Caller(fleet := search_fleet(layout), 1))(*INDEXES)
+        callers = [Caller(fleet, 1 + each % 3) for each in range(6)]
+        for (queries, writes), wanted in zip(rounds, expected, strict=True):
+            with suspended():
+                for caller, query in zip(callers, queries, strict=True):
+                    caller.send(query)
+                fleet.settle()
+                writer(*writes)
+            assert [
+                pages_of(each, query, *each.replies()) for each, query in zip(callers, queries, strict=True)
+            ] == wanted
+    assert retained(fleet) == (0, 0)
+
+
+def test_a_transaction_sees_its_writes_before_a_long_search_but_not_those_after(call):
+    with mock.patch("redraft.node.routing.search.reading.SHORT_WORK", 1), suspended():
+        call.send("MULTI", "HSET item:4 price 1", "FT.SEARCH shop hat RETURN 1 price", "DEL item:4", "EXEC")
+        assert call.replies()[4:] == []
+        assert Caller(call.fleet)("EXISTS item:4") == 0
+    assert call.replies()[-1] == [0, [1, b"item:4", [b"price", b"1"]], 1]
+
+
+def test_a_search_outlasts_a_migration(call):
+    expected = call(SEARCH)
+    with mock.patch.object(snapshots, "IDLE_SWEEPS", 1000), suspended():
+        call.send(SEARCH)
+        call.fleet.settle()
+        assert not isinstance(Caller(call.fleet)("REDRAFT SPLIT 1"), Exception)
+        finish_moves(call.fleet)
+        Caller(call.fleet)("HSET item:9 name red")
+    assert call.replies() == [expected]
+
+
+def test_a_search_starts_again_if_its_index_is_replaced(call):
+    with suspended():
+        call.send(f"{SEARCH} NOCONTENT")
+        call.fleet.settle()
+        Caller(call.fleet)("FT.DROPINDEX shop", "FT.CREATE shop PREFIX 1 other: SCHEMA name TEXT")
+    assert (call.replies(), retained(call.fleet)) == ([[1, b"other:1"]], (0, 0))
+
+
+def test_a_search_starts_again_if_a_node_restarts():
+    expected = (call := Caller(fleet := search_fleet("remote")))(*CATALOG, SEARCH)
+    with suspended():
+        call.send(SEARCH)
+        fleet.settle()
+        fleet.kill(1)
+        fleet.start(1)
+    fleet.pass_time(4000)
+    assert (call.replies(), retained(fleet)) == ([expected], (0, 0))
+
+
+@pytest.mark.parametrize(("options", "price"), [("RETURN 1 price", b"25.5"), ("", b"2")])
+def test_a_write_copies_a_large_value_only_in_part(call, options, price, monkeypatch):
+    monkeypatch.setattr(old_values, "SMALL_BYTES", 0)
+    with suspended():
+        call.send(f"FT.SEARCH shop hat {options}")
+        call.fleet.settle()
+        Caller(call.fleet)("HSET item:4 price 2")
+    assert call.replies()[0][2][-1] == price
+
+
+def test_a_cursor_keeps_a_position_and_only_the_old_values_ahead_of_it(call):
+    cursor = call(*[f"HSET item:a{n} price 1" for n in range(10, 70)], CURSOR)[1]
+    assert len(call.client.world.node.searches.cursors.open[cursor].rows) < 16
+    call("DEL item:1 item:a69")
+    assert retained(call.fleet)[1] == 1
+    with mock.patch.object(snapshots, "IDLE_SWEEPS", 1):
+        call.fleet.pass_time(3 * snapshots.SWEEP_MS)
+    (total, *rows), cursor = call(f"FT.CURSOR READ shop {cursor} COUNT 99")
+    assert (total, len(rows), rows[-1], cursor, retained(call.fleet)) == (64, 63, [b"price", b"1"], 0, (0, 0))
+
+
+def test_a_cursor_that_retains_too_much_fails_rather_than_skip_rows(call, monkeypatch):
+    monkeypatch.setattr(old_values, "MAX_BYTES", 100)
+    cursor = call(*[f"HSET item:a{n} price 1" for n in range(10, 70)], CURSOR)[1]
+    call("DEL item:a69")
+    call.fleet.pass_time(snapshots.SWEEP_MS + 100)
+    assert "lost its snapshot" in str(call(f"FT.CURSOR READ shop {cursor} COUNT 99"))
+    assert retained(call.fleet) == (0, 0)
+
+
+def test_the_snapshots_of_a_dead_coordinator_expire(monkeypatch):
+    monkeypatch.setattr(snapshots, "IDLE_SWEEPS", 1)
+    (call := Caller(fleet := search_fleet("remote")))(*CATALOG, CURSOR)
+    fleet.kill(call.client.world.id)
+    assert retained(fleet)[0] > 0
+    fleet.pass_time(3 * snapshots.SWEEP_MS)
+    assert retained(fleet) == (0, 0)
+
+
+# Counts.
+
+DOCUMENTS, MAX_TICK_CALLS = 6000, 15_000
+
+
+@pytest.fixture(scope="module")
+def large():
+    client = World().connect()
+    client("EVAL", f"for n = 1, {DOCUMENTS} do redis.call('HSET', n, 'n', n % 97, 'u', n, 't', 'x y w' .. n) end", 0)
+    assert longest_tick(client, "FT.CREATE i SCHEMA n NUMERIC u TAG t TEXT") < MAX_TICK_CALLS
+    assert client.replies() == [b"OK"]
+    return client
+
+
+def longest_tick(client, line):
+    """The most calls, also of C functions, in one tick of a command and of the work that it causes."""
+
+    def count(frame, event, argument):
+        calls[-1] += event.endswith("call")
+
+    calls = []
+    client.ask(line)
+    for _ in range(3):  # imports and parsing
+        client.world.tick()
+    while client.world.wants_tick():
+        calls.append(0)
+        sys.setprofile(count)
+        try:
+            client.world.tick()
+        finally:
+            sys.setprofile(None)
+    return max(calls)
+
+
+@pytest.mark.parametrize(
+    ("line", "total"),
+    [
+        ("FT.SEARCH i w*|%%w1234%% LIMIT 0 9999", DOCUMENTS), ("FT.SEARCH i x SORTBY t DESC", DOCUMENTS),
+        ("FT.AGGREGATE i * GROUPBY 1 @u REDUCE AVG 1 @n AS a SORTBY 1 @a MAX 9999", DOCUMENTS),
+        ("FT.AGGREGATE i * APPLY @n%2 AS m GROUPBY 1 @m REDUCE QUANTILE 2 @n 0.5 REDUCE COUNT_DISTINCT 1 @t", 2),
+    ],
+)  # fmt: skip
+def test_no_tick_does_more_than_a_slice(large, line, total):
+    work = large.world.node.searches.tasks.work
+    assert longest_tick(large, line) < MAX_TICK_CALLS / 2
+    assert large.replies()[0][0] == total
+    assert large.world.node.searches.tasks.work - work > 100 * tasks.SLICE_WORK
+
+
+def test_a_short_search_passes_a_crowd_of_long_ones_which_end_with_their_clients(large, monkeypatch):
+    world, crowd = large.world, [large.world.connect() for _ in range(30)]
+    for each in crowd:
+        each.ask("FT.SEARCH i x SORTBY t")
+    large.ask("FT.SEARCH i w7 NOCONTENT")
+    for _ in range(200):
+        world.tick()
+    assert (large.replies(), [each.replies() for each in crowd]) == ([[1, b"7"]], [[]] * 30)
+    for each in crowd:
+        world.node.registry.disconnect(each.session)
+    for _ in range(snapshots.SWEEP_MS // 50 + 10):
+        world.advance(50)
+    assert world.node.searches.tasks.count == 0
+
+
+def test_a_sortable_tag_is_grouped_in_lower_case_unless_it_is_loaded(client):
+    client.pipeline("FT.CREATE i SCHEMA c TAG SORTABLE", "HSET 1 c Rome", "HSET 2 c ROME")
+    assert client("FT.AGGREGATE i * GROUPBY 1 @c") == [1, [b"c", b"rome"]]
+    assert client("FT.AGGREGATE i * LOAD 1 @c GROUPBY 1 @c") == [2, [b"c", b"Rome"], [b"c", b"ROME"]]
