@@ -74,7 +74,7 @@ REVIEWED = {
     "Capped in pyproject.toml": {"search/words.py": "Stemmer", "values/json/path.py": "re2"},
     "The grammar decides the result": {"common/text_parser.py": "lark"},
     "The matrix product only preselects, and distances take IEEE operations in a fixed order": {
-        "search/index/vectors.py": "numpy", "search/neighbours.py": "numpy",
+        "search/vectors.py": "numpy", "search/neighbours.py": "numpy",
     },
     "Estimates that only preselect, or that serve an approximate search": {
         "search/matchers.py": "** math.radians numpy", "search/index/quantization.py": "** math.log2 numpy",

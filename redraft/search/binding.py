@@ -13,7 +13,6 @@ from redraft.search import expansions, matchers, query
 from redraft.search.expansions import Expansion
 from redraft.search.index.layouts import EMPTY, TERMS, VALUES, normalized_tag
 from redraft.search.index.quantization import DEFAULT_EF
-from redraft.search.index.vectors import maybe_vector
 from redraft.search.matchers import AnyOf, HasTerm, Matcher, Term, WithinDistance
 from redraft.search.messages import Search
 from redraft.search.neighbours import Distances
@@ -22,6 +21,7 @@ from redraft.search.query import Node, Pattern, Phrase, Word
 from redraft.search.query_syntax import distance_name, parse_query, substituted
 from redraft.search.schema import GEO, NUMERIC, TAG, TEXT, VECTOR, Field, Schema
 from redraft.search.unicode import lowered
+from redraft.search.vectors import maybe_vector
 from redraft.search.words import stem_of, unescaped, words_of
 from redraft.search.work import Work
 

@@ -70,7 +70,7 @@ class Source:
 
 def _converted(field: Field, value: Any) -> Any:
     if field.vector is not None:
-        from redraft.search.index.vectors import maybe_vector
+        from redraft.search.vectors import maybe_vector
 
         result: Any = maybe_vector(field.vector, value)
     elif field.kind == NUMERIC:

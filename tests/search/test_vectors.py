@@ -7,8 +7,9 @@ from unittest import mock
 import numpy
 import pytest
 
-from redraft.search.index import vectors
+from redraft.search import vectors
 from redraft.search.index.columns import Column
+from redraft.search.index.quantization import derive_from_vectors
 from redraft.search.neighbours import Distances, Nearest
 from redraft.search.schema import ELEMENT_BYTES, METRICS, VectorOptions
 from redraft.search.work import finish
@@ -20,7 +21,7 @@ def segments_of(options, rows, order, count, per_document=1):
     found = {}
     for part in numpy.array_split(order, count):
         column = Column(numpy.arange(0, len(part) + 1, per_document), rows[part], is_single=per_document == 1)
-        column.derived = finish(vectors.derive_from_vectors(options, column))
+        column.derived = finish(derive_from_vectors(options, column))
         found[column] = part[::per_document]
     return found
 

@@ -13,9 +13,10 @@ import numpy
 
 from redraft.search.index.columns import STRINGS, Array, Column, Layout
 from redraft.search.index.postings import invert, postings_of
-from redraft.search.index.vectors import derive_from_vectors, type_code_of
+from redraft.search.index.quantization import derive_from_vectors
 from redraft.search.schema import GEO, NUMERIC, TAG, TEXT, Field, Schema
 from redraft.search.unicode import lowered
+from redraft.search.vectors import type_code_of
 from redraft.search.words import stem_of, words_of
 from redraft.search.work import Steps
 

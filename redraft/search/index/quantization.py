@@ -14,7 +14,7 @@ from math import log2
 
 import numpy
 
-from redraft.search.index.columns import STEP_BYTES, Array
+from redraft.search.index.columns import STEP_BYTES, Array, Column
 from redraft.search.schema import VectorOptions
 from redraft.search.work import Steps, spans
 
@@ -53,7 +53,17 @@ def _codes(projections: Array) -> Array:
     return numpy.packbits(projections > 0, axis=-1).view(numpy.uint64)
 
 
-def quantize(options: VectorOptions, vectors: Array, norms: Array) -> Steps[dict[str, Array]]:
+def derive_from_vectors(options: VectorOptions, column: Column) -> Steps[dict[str, Array]]:
+    """The norms, and what an approximate search needs."""
+    norms = numpy.empty(len(column.values))
+    for span in spans(len(norms), max(1, STEP_BYTES // 8 // options.dimensions)):
+        vectors = column.values[span].astype(numpy.float64)
+        norms[span] = numpy.sqrt(numpy.einsum("ij,ij->i", vectors, vectors))
+        yield 10 + vectors.size / 500
+    return {"norms": norms} | (yield from _quantize(options, column.values, norms))
+
+
+def _quantize(options: VectorOptions, vectors: Array, norms: Array) -> Steps[dict[str, Array]]:
     """What `Estimator` needs for a segment's vectors; nothing if they are better scanned."""
     if not (options.is_approximate and options.dimensions in DIMENSIONS and len(vectors) >= MIN_ROWS):
         return {}

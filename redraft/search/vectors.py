@@ -1,15 +1,13 @@
-"""The stored form of vectors."""
+"""Parses the vectors of documents and queries."""
 
 from __future__ import annotations
 
 from typing import Any
 
 import numpy
+from numpy.typing import NDArray
 
-from redraft.search.index.columns import STEP_BYTES, Array, Column
-from redraft.search.index.quantization import quantize
 from redraft.search.schema import ELEMENT_BYTES, VectorOptions
-from redraft.search.work import Steps, spans
 from redraft.values.json.text import NUMBERS
 
 _DTYPES = {"FLOAT32": "<f4", "FLOAT64": "<f8", "FLOAT16": "<f2", "INT8": "i1", "UINT8": "u1"}
@@ -22,7 +20,7 @@ def type_code_of(options: VectorOptions) -> str:
     return "d" if options.element_type == "FLOAT64" else "f"
 
 
-def maybe_vector(options: VectorOptions, value: bytes | list[Any]) -> Array | None:
+def maybe_vector(options: VectorOptions, value: bytes | list[Any]) -> NDArray[Any] | None:
     """The vector in a blob or a JSON array, or None unless it has the right size and finite numbers."""
     kind = options.element_type
     with numpy.errstate(all="ignore"):
@@ -43,13 +41,3 @@ def maybe_vector(options: VectorOptions, value: bytes | list[Any]) -> Array | No
                 return None
         vector = vector.astype(type_code_of(options))
         return vector if float(numpy.abs(vector).max()) < _MAX_ELEMENT else None
-
-
-def derive_from_vectors(options: VectorOptions, column: Column) -> Steps[dict[str, Array]]:
-    """The norms, and what an approximate search needs."""
-    norms = numpy.empty(len(column.values))
-    for span in spans(len(norms), max(1, STEP_BYTES // 8 // options.dimensions)):
-        vectors = column.values[span].astype(numpy.float64)
-        norms[span] = numpy.sqrt(numpy.einsum("ij,ij->i", vectors, vectors))
-        yield 10 + vectors.size / 500
-    return {"norms": norms} | (yield from quantize(options, column.values, norms))
