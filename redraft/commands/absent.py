@@ -23,7 +23,6 @@ REASONS = {name.encode(): reason for reason, names in _NAMES_BY_REASON.items() f
 _SEARCH_NAMES_BY_REASON = {
     "drop the index with FT.DROPINDEX, and create it again": "ft.alter ft.drop",
     "redraft has no index aliases": "ft.aliasadd ft.aliasdel ft.aliasupdate",
-    "combine a filter with KNN in FT.SEARCH": "ft.hybrid",
     "redraft has no synonyms, suggestions or spelling correction": "ft.dictadd ft.dictdel ft.dictdump ft.spellcheck "
     "ft.sugadd ft.sugdel ft.sugget ft.suglen ft.syndump ft.synupdate",
     "redraft has no query plans or search settings": "ft.config ft.explain ft.explaincli ft.profile",

@@ -204,7 +204,6 @@ class Execution:
         while True:
             if not pending:
                 pending += yield from self._merge.take()
-                yield len(pending)
             if not pending or (self._streams and (len(rows) >= BATCH_ROWS or size >= BATCH_BYTES)):
                 break
             rows.append(row := pending.popleft())
@@ -212,6 +211,8 @@ class Execution:
                 yield loader.from_document(row, max_bytes)
             if (size := size + row_bytes(row)) > max_bytes:
                 raise CommandError(TOO_LARGE)
+            if not len(rows) % 32:
+                yield 32
         if self._releases_keys and rows and self._snapshot.reader is not None:
             self._snapshot.reader.next_key = rows[-1].key + b"\0"
         yield size / 2000

@@ -136,4 +136,5 @@ def collect(source: RowSource, state: State) -> Steps[list[Row]]:
     while batch := (yield from source()):
         state.grow(sum(map(row_bytes, batch)))
         rows += batch
+        yield len(batch)
     return rows

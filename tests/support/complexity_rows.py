@@ -308,6 +308,8 @@ LINEAR = {
         | JSON.ARRINDEX array $.all -1 | JSON.ARRINSERT array $.all 0 1 | JSON.ARRPOP array $.all 0
         | JSON.ARRTRIM array $.all 1 -2 | JSON.NUMINCRBY object $.* 1 | JSON.DEBUG MEMORY object""",
     "search": """FT.SEARCH index all | FT.SEARCH index * SORTBY number
+        | [FT.CREATE other PREFIX 1 doc: SCHEMA word TEXT v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2]
+        ; FT.HYBRID other SEARCH all VSIM @v $v PARAMS 2 v a ; [FT.DROPINDEX other]
         | FT.AGGREGATE index * GROUPBY 1 @tag REDUCE COUNT 0
         | [FT.CREATE other PREFIX 1 doc: SCHEMA tag TAG] ; FT.DROPINDEX other
         | FT.CREATE other PREFIX 1 doc: SCHEMA tag TAG ; FT.DROPINDEX other""",

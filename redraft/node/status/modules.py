@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from redraft.commands.table import CommandTable
-from redraft.levels import JSON_AND_SEARCH
+from redraft.levels import JSON_AND_SEARCH, SEARCH_SNAPSHOTS
 from redraft.node.node import Node
 
 GROUPS = {b"rejson": "json", b"search": "search"}
 """The command group of each module, by its lower-case name."""
 _VERSIONS = {"ReJSON": 80600, "search": 80200}
-"""Search reports the last version without FT.HYBRID."""
+_HYBRID_VERSION = {"search": 80400}
+"""The first with FT.HYBRID."""
 
 
 def module_versions(table: CommandTable) -> dict[str, int]:
     """The version of each module that the cluster's feature level allows."""
+    if table.level >= SEARCH_SNAPSHOTS:
+        return _VERSIONS | _HYBRID_VERSION
     return _VERSIONS if table.level >= JSON_AND_SEARCH else {}
 
 

@@ -43,6 +43,7 @@ def _load(argv: list[bytes], at: int, steps: list[Step]) -> tuple[list[tuple[byt
     return renamed(words, b"@"), at
 
 
+LOAD_OPTION = Option(b"load", read=_load, repeats=True)
 _CURSOR_OPTIONS = Grammar(
     Option(b"count", cursor_count), Option(b"maxidle", bounded(1, "ERR MAXIDLE must be positive"))
 )
@@ -50,7 +51,7 @@ _OPTIONS = Grammar(
     *QUERY_OPTIONS,
     *STEP_OPTIONS,
     Option(b"addscores withcount"),
-    Option(b"load", read=_load, repeats=True),
+    LOAD_OPTION,
     Option(b"withcursor", read=_CURSOR_OPTIONS.parse_prefix, needs=0),
 )
 
@@ -72,11 +73,28 @@ def _unloaded(steps: list[Step], known: set[bytes]) -> list[bytes]:
     return needed
 
 
-def _record(fields: list[tuple[bytes, bytes]], options: Found, row: Row) -> Record:
-    record: Record = {**row.distances, **({SCORE: row.score} if b"addscores" in options else {})}
+def loaded_fields(
+    options: Found, steps: list[Step], given: set[bytes], built_in: tuple[bytes, ...]
+) -> tuple[list[tuple[bytes, bytes]], Load]:
+    """The fields of LOAD and those that the steps imply, and what the shards load for them. Rows have the `given`
+    properties anyway, and the `built_in` ones if they are wanted. Raises CommandError."""
+    loads = options.get(b"load", ())
+    loaded = [each for fields in loads for each in fields or ()]
+    implicit = _unloaded(steps, {name for _, name in loaded} | given)
+    fields, is_whole = loaded + [(each, each) for each in implicit], None in loads
+    required = [] if is_whole else [each for each in implicit if each not in built_in]
+    used = {name for step in steps for name in properties_of(step)}
+    stored = [each for each in fields if each[0] not in built_in]
+    operands = [name for _, name in stored if name in used]
+    return fields, Load(stored, is_whole, options.get(b"dialect", 1) > 2, True, required, operands)
+
+
+def record_of(fields: list[tuple[bytes, bytes]], built_in: tuple[bytes, ...], adds_score: bool, row: Row) -> Record:
+    """The input of the steps for a match."""
+    record: Record = {**row.distances, SCORE: row.score} if adds_score else {**row.distances}
     for identifier, name in fields:
-        if identifier == KEY:
-            record[name] = row.key
+        if identifier in built_in:
+            record[name] = row.key if identifier == KEY else row.score
         elif identifier in row.distances:
             record[name] = row.distances[identifier]
         elif row.operands and name in row.operands:
@@ -101,15 +119,8 @@ def _record(fields: list[tuple[bytes, bytes]], options: Found, row: Row) -> Reco
 def aggregate(shards: Shards, argv: list[bytes]) -> Reply:
     steps: list[Step] = []
     options = parse_options(_OPTIONS, argv, 3, steps)
-    query, loads = search_of(argv[2], options), options.get(b"load", ())
-    loaded = [each for fields in loads for each in fields or ()]
-    implicit = _unloaded(steps, {name for _, name in loaded} | ({SCORE} if b"addscores" in options else set()))
-    fields = loaded + [(each, each) for each in implicit]
-    is_whole = None in loads
-    required = [] if is_whole else [each for each in implicit if each != KEY]
-    used = {name for step in steps for name in properties_of(step)}
-    stored = [each for each in fields if each[0] != KEY]
-    load = Load(stored, is_whole, query.dialect > 2, True, required, [name for _, name in stored if name in used])
+    query = search_of(argv[2], options)
+    fields, load = loaded_fields(options, steps, {SCORE} if b"addscores" in options else set(), (KEY,))
     return read(shards, plan_of(argv[1], options, load), _Aggregation(query, options, steps, fields, load).run)
 
 
@@ -172,7 +183,7 @@ class _Aggregation:
             rows = min(rows, first.end()) if len(first.keys) == bool(begun) else rows
         request = rank_request(reading, self._query, self._options, rows, load=self._load, is_last=is_last, **begun)
         total, take = yield from find_matches(reading, request, needs_scores=b"addscores" in self._options)
-        matched = Matched(take, partial(_record, self._fields, self._options))
+        matched = Matched(take, partial(record_of, self._fields, (KEY,), b"addscores" in self._options))
         return total, Pipeline(matched, self._steps, self._query.parameters, reading.search.state, is_begun=bool(begun))
 
     def _maybe_sorted_field(self, schema: Schema, name: bytes) -> bytes | None:

@@ -47,6 +47,7 @@ class Reading:
         assert shards.calls.session is not None
         self.index, self.max_work, self.search = plan.index_name, max_work, search
         self.session, self.shard_indexes = shards.calls.session, [*shards.calls.all_shards()]
+        self._clock, self._started_ns = shards.calls.node.clock, shards.calls.node.clock.monotonic_ns()
         self._cursors, self._seed = shards.calls.node.searches.cursors, shards.calls.next_seed()
 
     @property
@@ -57,6 +58,10 @@ class Reading:
     def protocol(self) -> int:
         """The protocol in which results may be encoded in advance, or 0."""
         return self.session.protocol if self.streams else 0
+
+    def elapsed_ms(self) -> float:
+        """The time since the snapshots were taken. Without them it is 0, since all runs of a script must agree."""
+        return (self._clock.monotonic_ns() - self._started_ns) / 1e6 if self.streams else 0.0
 
     def ask(self, request: Request) -> Steps[list[Answer]]:
         """The answer of each shard. Raises CommandError."""

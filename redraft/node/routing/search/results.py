@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any
 
 from redraft.commands.command import Reply
@@ -33,8 +34,10 @@ def attributes(fields: Iterable[tuple[bytes, Any]]) -> tuple[bytes, Map]:
 class Results:
     """The rows of one reply."""
 
-    def __init__(self, protocol: int, limit_bytes: int) -> None:
-        """With the protocol 0 they are not encoded, and the caller limits their size."""
+    def __init__(self, protocol: int, limit_bytes: int, *, is_flat: bool = False) -> None:
+        """With the protocol 0 they are not encoded, and the caller limits their size. If it `is_flat`, a row has the
+        form of RESP2 in both protocols."""
+        self._form = 2 if is_flat else protocol
         self._protocol, self._limit_bytes = protocol, limit_bytes
         self.rows: list[list[tuple[bytes, Any]]] = []
         self._encoded, self._elements = bytearray(), 0
@@ -44,7 +47,7 @@ class Results:
         if not self._protocol:
             self.rows.append(parts)
             return 5
-        self._encoded += (encoded := encode_all(elements := _elements(parts, self._protocol), self._protocol))
+        self._encoded += (encoded := encode_all(elements := _elements(parts, self._form), self._protocol))
         self._elements += len(elements)
         if len(self._encoded) > self._limit_bytes:
             raise CommandError(TOO_LARGE)
@@ -56,10 +59,17 @@ class Results:
             flat, maps = ([each for row in self.rows for each in _elements(row, protocol)] for protocol in (2, 3))
             return ByProtocol([total, *flat], _result_map(total, maps))
         if self._protocol == 2:
-            head, tail = b"*%d\r\n:%d\r\n" % (1 + self._elements, total), b""
-        else:
-            head, tail = encode(_result_map(total, Encoded(_ROWS, _ROWS)), 3).split(_ROWS)
-            head += b"*%d\r\n" % self._elements
+            return self._between(b"*%d\r\n:%d\r\n" % (1 + self._elements, total), b"")
+        return self.within(partial(_result_map, total))
+
+    def within(self, reply_with: Callable[[Reply], Reply]) -> Reply:
+        """A reply that contains the array of the rows."""
+        if not self._protocol:
+            return reply_with([each for row in self.rows for each in _elements(row, self._form)])
+        head, tail = encode(reply_with(Encoded(_ROWS, _ROWS)), self._protocol).split(_ROWS)
+        return self._between(head + b"*%d\r\n" % self._elements, tail)
+
+    def _between(self, head: bytes, tail: bytes) -> Encoded:
         return Encoded(data := b"".join((head, self._encoded, tail)), data)
 
 
