@@ -51,7 +51,7 @@ from sim.recurring_events import RecurringEvents
 from sim.replica_chaos import ReplicaChaos
 from sim.rolling_upgrade import RollingUpgrade
 from sim.scrub_chaos import Scrubs
-from sim.search_workload import DocumentWriter, Searcher
+from sim.search_workload import DocumentWriter, Searcher, search_sizes
 from sim.shard_admin import ShardAdmin
 from sim.shared_keys import SharedKeys
 from sim.sick_nodes import SickNodes
@@ -431,7 +431,7 @@ def run(
     shards = shards or draw_shards(seed)
     if copies < 0:
         copies = draw_copies(seed)
-    with quiet_process():
+    with quiet_process(), search_sizes(seed):
         return _run(seed, virtual_seconds, trace, beyond_drift, beyond_disks, thorough, shards, copies)
 
 

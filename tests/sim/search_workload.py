@@ -2,22 +2,26 @@
 
 A search in a transaction or script must equal a full scan in the same one. Since the scan's locks could hide missing
 ones of the search, a search by itself checks the *steps*: keys that get ascending numbers in turn, so that any instant
-has consecutive ones.
+has consecutive ones. So does a cursor, while the writes continue.
 """
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager, nullcontext
+from random import Random
 from typing import TYPE_CHECKING, Any
 
 from linearizability.list_append import Outcome
 
 from redraft.levels import JSON_AND_SEARCH
+from redraft.search.messages import SNAPSHOT_LOST
 from sim import search_model
 from sim.continuous_workload import ContinuousWorkload
 from sim.field_workload import REFUSED
 from sim.scripted_client import Command, Script, ScriptedClient
 from sim.transaction_round import in_multi
 from support.processes import ReplyError
+from support.search_samples import small_sizes
 
 if TYPE_CHECKING:
     from sim.clients import Clients
@@ -40,6 +44,14 @@ _CALL_ALL = (
 )
 
 
+def search_sizes(seed: int) -> AbstractContextManager:
+    """For most seeds, a few documents fill several segments and batches, and a search takes many ticks."""
+    if Random(f"{seed}/search sizes").random() < 0.3:
+        return nullcontext()
+    sizes = {"search.index.segments.MAX_DOCUMENTS": 8, "search.execution.BATCH_ROWS": 1}
+    return small_sizes(**sizes, **{f"node.searches.tasks.{each}SLICE_WORK": 100 for each in ("", "MAX_")})
+
+
 class _DocumentClient(ContinuousWorkload):
     def _connect(self, client: ScriptedClient) -> bool:
         is_connected = super()._connect(client)
@@ -52,6 +64,8 @@ class _DocumentClient(ContinuousWorkload):
             return REFUSED
         if [str(each) for each in replies if isinstance(each, ReplyError)] == ["Index already exists"]:
             return None
+        if isinstance(replies[-1], list) and ReplyError(SNAPSHOT_LOST) in replies[-1]:
+            return REFUSED  # a transaction that writes cannot be repeated
         return replies[-1] if self._outcome(client, replies[-1]) is Outcome.DONE else REFUSED
 
     def _atomically(self, client: ScriptedClient, commands: list[Command]) -> Script:
@@ -106,7 +120,7 @@ class Searcher(_DocumentClient):
 
     def _operation(self, client: ScriptedClient) -> Script:
         if not self._writer.missing:
-            yield from self._random.choice((self._compare, self._check_steps))(client)
+            yield from self._random.choice((self._compare, self._check_steps, self._check_cursor))(client)
 
     def _compare(self, client: ScriptedClient) -> Script:
         """Search and scan before a write, and often after it."""
@@ -129,9 +143,25 @@ class Searcher(_DocumentClient):
             reply: Any = yield from self._send(client, [("FT.SEARCH", "steps", "*", "SORTBY", "n")])
             if reply is REFUSED:
                 return
-            numbers = [int(fields[1]) for fields in reply[2::2]]
-            self._seen_steps = last = max(numbers, default=0)
-            self._require(last >= least, f"a search misses the acknowledged step {least}: {reply}")
-            consecutive = [*range(max(1, last - STEP_KEYS + 1), last + 1)]
-            self._require([reply[0], numbers] == [len(numbers), consecutive], f"a search is not atomic: {reply}")
-            self.checks += 1
+            self._require_instant(reply[0], [int(fields[1]) for fields in reply[2::2]], least)
+
+    def _check_cursor(self, client: ScriptedClient) -> Script:
+        least, numbers = max(self._writer.steps, self._seen_steps), []
+        reply: Any = yield from self._send(
+            client, [("FT.AGGREGATE", "steps", "*", "LOAD", "*", "WITHCURSOR", "COUNT", 1, "MAXIDLE", 5000)]
+        )
+        while reply is not REFUSED and not isinstance(reply, ReplyError):  # a cursor may end with any of its nodes
+            (total, *rows), cursor = reply
+            numbers += [int(each[1]) for each in rows]
+            if not cursor:
+                self._require_instant(total, sorted(numbers), least)
+                return
+            (reply,) = yield [("FT.CURSOR", "READ", "steps", cursor)]
+            self._require("internal error" not in str(reply), "a cursor has failed")
+
+    def _require_instant(self, total: int, numbers: list[int], least: int) -> None:
+        self._seen_steps = last = max(numbers, default=0)
+        self._require(last >= least, f"a search misses the acknowledged step {least}: {numbers}")
+        consecutive = [*range(max(1, last - STEP_KEYS + 1), last + 1)]
+        self._require([total, numbers] == [len(numbers), consecutive], f"a search is not atomic: {total} {numbers}")
+        self.checks += 1

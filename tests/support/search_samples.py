@@ -49,9 +49,9 @@ AGGREGATIONS = (
 
 
 @contextmanager
-def small_sizes():
+def small_sizes(**others):
     with ExitStack() as stack:
-        for name, value in SMALL_SIZES.items():
+        for name, value in (SMALL_SIZES | others).items():
             stack.enter_context(mock.patch(f"redraft.{name}", value))
         yield
 

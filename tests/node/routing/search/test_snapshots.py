@@ -150,7 +150,7 @@ def test_the_snapshots_of_a_dead_coordinator_expire(monkeypatch):
 
 # Counts.
 
-DOCUMENTS, MAX_TICK_CALLS = 6000, 15_000
+DOCUMENTS, MAX_TICK_CALLS = 6000, 20_000
 
 
 @pytest.fixture(scope="module")
@@ -158,7 +158,7 @@ def large():
     client = World().connect()
     client("EVAL", f"for n = 1, {DOCUMENTS} do redis.call('HSET', n, 'n', n % 97, 'u', n, 't', 'x y w' .. n) end", 0)
     assert longest_tick(client, "FT.CREATE i SCHEMA n NUMERIC u TAG t TEXT") < MAX_TICK_CALLS
-    assert client.replies() == [b"OK"]
+    assert (client.replies(), client("FT.SEARCH i x LIMIT 0 0")) == ([b"OK"], [DOCUMENTS])
     return client
 
 
@@ -192,7 +192,7 @@ def longest_tick(client, line):
 )  # fmt: skip
 def test_no_tick_does_more_than_a_slice(large, line, total):
     work = large.world.node.searches.tasks.work
-    assert longest_tick(large, line) < MAX_TICK_CALLS / 2
+    assert longest_tick(large, line) < MAX_TICK_CALLS / 3
     assert large.replies()[0][0] == total
     assert large.world.node.searches.tasks.work - work > 100 * tasks.SLICE_WORK
 
