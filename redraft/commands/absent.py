@@ -21,13 +21,11 @@ REASONS = {name.encode(): reason for reason, names in _NAMES_BY_REASON.items() f
 """By the command's full lower-case name (`replicaof`, `cluster|flushslot`)."""
 
 _SEARCH_NAMES_BY_REASON = {
-    "drop the index with FT.DROPINDEX, and create it again": "ft.alter ft.drop",
-    "redraft has no index aliases": "ft.aliasadd ft.aliasdel ft.aliasupdate",
+    "use FT.DROPINDEX": "ft.drop",
     "redraft has no synonyms, suggestions or spelling correction": "ft.dictadd ft.dictdel ft.dictdump ft.spellcheck "
     "ft.sugadd ft.sugdel ft.sugget ft.suglen ft.syndump ft.synupdate",
     "redraft has no query plans or search settings": "ft.config ft.explain ft.explaincli ft.profile",
     "documents are ordinary keys: use the hash or JSON commands": "ft.add ft.del ft.get ft.mget",
-    "use FT.AGGREGATE with GROUPBY": "ft.tagvals",
 }
 _SEARCH_REASONS = {name.encode(): reason for reason, names in _SEARCH_NAMES_BY_REASON.items() for name in names.split()}
 _MODULE_REASONS = {

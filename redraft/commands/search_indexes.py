@@ -16,10 +16,11 @@ from redraft.commands.scopes import Footprint
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.keyspace.cold.store import ColdReadError
-from redraft.keyspace.indexes import Definition, decode_definitions
+from redraft.keyspace.indexes import Definition, decode_definitions, resolve
 from redraft.keyspace.key_set import DOCUMENTS, INDEXES, KeySet
-from redraft.levels import JSON_AND_SEARCH
+from redraft.levels import JSON_AND_SEARCH, SEARCH_SNAPSHOTS
 from redraft.resp.reply import OK
+from redraft.search.conditions import maybe_condition
 from redraft.search.documents import InvalidDocumentError, maybe_source
 from redraft.search.schema import schema_of
 from redraft.slots import key_slot
@@ -49,6 +50,17 @@ def expect_indexes(context: Context, argv: list[bytes]) -> Reply:
     return OK
 
 
+@_internal("REDRAFT ALIAS", -3, summary="Assign an alias, or remove it: <alias> [<index>]", level=SEARCH_SNAPSHOTS)
+def assign_alias(context: Context, argv: list[bytes]) -> Reply:
+    definitions, alias = dict(context.keyspace.library.indexes), argv[2]
+    for name, each in definitions.items():
+        if (alias in each.aliases) != ([name] == argv[3:]):
+            aliases = tuple(sorted({*each.aliases} ^ {alias}))
+            definitions[name] = Definition(each.prefixes, each.schema, aliases, name if aliases else b"")
+    context.keyspace.define_indexes(definitions)
+    return OK
+
+
 def drop_locks(name: bytes, *, deletes_keys: bool) -> KeySet:
     """The locks for dropping an index."""
     return KeySet(writes={INDEXES, (DOCUMENTS, name)} if deletes_keys else {INDEXES})
@@ -61,7 +73,7 @@ def drop_locks(name: bytes, *, deletes_keys: bool) -> KeySet:
 )  # fmt: skip
 def drop_index(context: Context, argv: list[bytes]) -> Reply:
     definitions = dict(context.keyspace.library.indexes)
-    if (definition := definitions.pop(argv[2], None)) is not None:
+    if (definition := definitions.pop(resolve(definitions, argv[2]), None)) is not None:
         context.select(0)
         keys = _documents(context, definition) if len(argv) > 3 else []
         context.keyspace.define_indexes(definitions)
@@ -73,12 +85,13 @@ def drop_index(context: Context, argv: list[bytes]) -> Reply:
 def _documents(context: Context, definition: Definition) -> list[bytes]:
     """The keys that an index has, found without its contents, which differ between replicas while they are built."""
     database, schema, hidden, found = context.db, schema_of(definition), context.keyspace.hidden(), []
+    condition = maybe_condition(schema)
     for prefix in definition.distinct_prefixes():
         keys = list(takewhile(lambda key: key.startswith(prefix), database.keys_from(prefix)))  # noqa: B023
         for key in database.existing(keys, context.now_ms):
             try:
                 source = None if key_slot(key) in hidden else maybe_source(database, key, schema, context.now_ms)
-                if source is not None:
+                if source is not None and (condition is None or condition.holds(key, source)):
                     source.field_values(schema)
                     found.append(key)
             except InvalidDocumentError:

@@ -20,6 +20,17 @@ class Definition(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
     prefixes: tuple[bytes, ...]
     schema: bytes
     """An encoded `search.schema.Schema`."""
+    aliases: tuple[bytes, ...] = ()
+    name: bytes = b""
+    """The index's own name, if it has aliases."""
+
+    def without_aliases(self) -> Definition:
+        """What identifies its contents."""
+        return Definition(self.prefixes, self.schema) if self.aliases else self
+
+    def own_name(self, used: bytes) -> bytes:
+        """The index's name, given the name or alias by which it was found."""
+        return self.name if self.aliases else used
 
     def distinct_prefixes(self) -> list[bytes]:
         """The prefixes that do not extend another, in order."""
@@ -28,6 +39,13 @@ class Definition(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
             if not (found and prefix.startswith(found[-1])):
                 found.append(prefix)
         return found
+
+
+def resolve(definitions: Mapping[bytes, Definition], name: bytes) -> bytes:
+    """The name of the index with an alias. Any other name is returned as it is."""
+    if name in definitions:
+        return name
+    return min([own for own, each in definitions.items() if name in each.aliases], default=name)
 
 
 encode_definitions = msgspec.msgpack.Encoder().encode
@@ -42,6 +60,9 @@ class Contents(Protocol):
     stale: set[bytes]
     """The keys that have changed since they were indexed."""
     is_built: bool
+
+    def precedes(self, definition: Definition) -> bool:
+        """Whether it is built, and FT.ALTER turns its definition into this one."""
 
     def mark(self, key: bytes) -> None:
         """Make a key stale."""
@@ -64,6 +85,8 @@ class OpenSearch(Protocol):
     @property
     def is_lost(self) -> bool: ...
 
+    def reads(self, contents: object) -> bool: ...
+
     def answer(self, request: Any) -> Generator[float, None, Any]: ...
 
     def retains_too_much(self) -> bool: ...
@@ -80,6 +103,7 @@ class Indexes:
 
     def __init__(self) -> None:
         self.contents: dict[tuple[Definition, Database], Contents] = {}
+        """By definition without aliases."""
         self.marks = 0
         """How often a key was marked stale in this tick."""
         self.searches: dict[int, OpenSearch] = {}
@@ -108,10 +132,20 @@ class Indexes:
             self.on_write(database, key)
 
     def retain(self, definitions: Mapping[bytes, Definition], database: Database, lazy_free: LazyFreeQueue) -> None:
-        """Drop all contents but those of these indexes on a database."""
-        for name in [name for name in self.contents if name[1] is not database or name[0] not in definitions.values()]:
+        """Drop all contents but those of these indexes on a database, and earlier ones that are still in use."""
+        current = {each.without_aliases() for each in definitions.values()}
+        for name, contents in [*self.contents.items()]:
+            if name[1] is database and (name[0] in current or self._is_in_use(contents, current)):
+                continue
             lazy_free.retire_database([], *self.contents.pop(name).drop())
             self.searches = {token: each for token, each in self.searches.items() if not each.is_lost}
+
+    def _is_in_use(self, earlier: Contents, current: set[Definition]) -> bool:
+        """After FT.ALTER, the earlier contents last until the new ones are built and their own snapshots are closed."""
+        later = [self.contents.get((each, earlier.database)) for each in current if earlier.precedes(each)]
+        if any(each is None or not each.is_built for each in later):
+            return True
+        return bool(later) and any(each.reads(earlier) for each in self.searches.values())
 
     def memory_bytes(self) -> int:
         """Estimated memory usage."""

@@ -5,7 +5,8 @@ FT.DROPINDEX DD deletes the keys that `Source.field_values` accepts, so its rule
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from typing import Any, cast
 
 from redraft.errors import CommandError
@@ -26,6 +27,8 @@ Cell = float | bytes | None
 """A field's value in a result."""
 MAX_REPEATS = 2
 """The matches of a path may be this multiple of their document."""
+MAX_SCORE = 1e38
+"""An overflow could make a score NaN, which has no order."""
 ABSENT = cast(bytes, object())
 _STRINGS = (TAG, TEXT)
 
@@ -41,8 +44,8 @@ class Source:
     irregular: tuple[bytes, ...] = ()
     """After `field_values`: the fields for which an aggregation loads something else than their first value."""
 
-    def deadlines(self, schema: Schema) -> list[int]:
-        """The deadlines of the schema's fields, including past ones."""
+    def deadlines(self, identifiers: Iterable[bytes]) -> list[int]:
+        """The deadlines of some fields, including past ones."""
         return []
 
     def take_work(self) -> float:
@@ -52,6 +55,25 @@ class Source:
 
     def field_values(self, schema: Schema) -> list[list[Any]]:
         """The values for each field: strings, numbers, points or vectors. Raises InvalidDocumentError."""
+        if not schema.added:
+            return self._values_of(schema.fields)
+        values = self._values_of(schema.original_fields())
+        for field in schema.fields[len(values) :]:
+            try:
+                values += self._values_of((field,))
+            except InvalidDocumentError:
+                values.append([])
+        return values
+
+    def _values_of(self, fields: tuple[Field, ...]) -> list[list[Any]]:
+        raise NotImplementedError
+
+    def score(self, identifier: bytes, default: float) -> float:
+        """The number in a SCORE_FIELD, if it has one."""
+        number = self._maybe_number(identifier)
+        return default if number is None or abs(number) > MAX_SCORE else number + 0.0
+
+    def _maybe_number(self, identifier: bytes) -> float | None:
         raise NotImplementedError
 
     def get(self, identifier: bytes, *, as_array: bool) -> bytes | None:
@@ -86,17 +108,20 @@ class _HashSource(Source):
     def __init__(self, value: Hash, now_ms: int) -> None:
         self._stored, self._value = value, visible(value, now_ms)
 
-    def field_values(self, schema: Schema) -> list[list[Any]]:
+    def _maybe_number(self, identifier: bytes) -> float | None:
+        return maybe_number(self._value.get(identifier) or b"")
+
+    def _values_of(self, fields: tuple[Field, ...]) -> list[list[Any]]:
         get = self._value.get
         return [
             []
             if (found := get(each.identifier)) is None
             else [found if each.kind in _STRINGS else _converted(each, found)]
-            for each in schema.fields
+            for each in fields
         ]
 
-    def deadlines(self, schema: Schema) -> list[int]:
-        return [found for each in schema.fields if (found := self._stored.deadline(each.identifier)) is not None]
+    def deadlines(self, identifiers: Iterable[bytes]) -> list[int]:
+        return [found for each in identifiers if (found := self._stored.deadline(each)) is not None]
 
     def get(self, identifier: bytes, *, as_array: bool) -> bytes | None:
         return ABSENT if (found := self._value.get(identifier)) is None else found
@@ -119,8 +144,14 @@ class _JsonSource(Source):
         self._work += walk.steps
         return [match[0] for match in matches]
 
-    def field_values(self, schema: Schema) -> list[list[Any]]:
-        return [[_converted(field, each) for each in self._raw_values(field)] for field in schema.fields]
+    def _maybe_number(self, identifier: bytes) -> float | None:
+        with suppress(CommandError):
+            first: Any = next(iter(self._matches(identifier)), None)
+            return float(first) if type(first) in NUMBERS else None
+        return None
+
+    def _values_of(self, fields: tuple[Field, ...]) -> list[list[Any]]:
+        return [[_converted(field, each) for each in self._raw_values(field)] for field in fields]
 
     def _raw_values(self, field: Field) -> list[Any]:
         try:

@@ -13,17 +13,30 @@ from redraft.search import neighbours
 from redraft.search.binding import Binding
 from redraft.search.index import old_values
 from redraft.search.index.columns import Array
-from redraft.search.index.layouts import TERMS, VALUES
+from redraft.search.index.layouts import SCORE, TERMS, VALUES
 from redraft.search.index.segments import Table
 from redraft.search.index.snapshot import Snapshot
 from redraft.search.loading import Loader
-from redraft.search.messages import Answer, Count, Fetch, More, Rank, Request, Row, Search, Statistics, row_bytes
+from redraft.search.messages import (
+    Answer,
+    Count,
+    Fetch,
+    More,
+    Rank,
+    Request,
+    Row,
+    Search,
+    Statistics,
+    TagValues,
+    row_bytes,
+)
 from redraft.search.ordering import Merge, RowSource, distance_order, row_order
 from redraft.search.partial_groups import PartialGroups, can_group
 from redraft.search.progress import progress_of
 from redraft.search.ranking import Ranked
 from redraft.search.schema import VECTOR
 from redraft.search.scoring import Scorer
+from redraft.search.tag_values import tag_rows
 from redraft.search.work import Steps, limited
 
 BATCH_ROWS, BATCH_BYTES = 512, 256 << 10
@@ -47,6 +60,10 @@ class Execution:
     def is_lost(self) -> bool:
         """Whether its steps must not continue."""
         return self._is_closed or self._snapshot.index.is_dropped
+
+    def reads(self, contents: object) -> bool:
+        """Whether its snapshot is one of these contents."""
+        return self._snapshot.index is contents
 
     def retains_too_much(self) -> bool:
         """Whether it is the oldest reader of too many replaced values."""
@@ -78,6 +95,9 @@ class Execution:
             case Fetch():
                 self._merge, self._pending = Merge([], None, 0), deque(map(Row, request.keys))
                 self._loader, self._releases_keys = Loader(self._snapshot, request.load), False
+                return (yield from self._next_rows())
+            case TagValues():
+                self._merge = yield from tag_rows(self._snapshot, request.field)
                 return (yield from self._next_rows())
             case More():
                 return (yield from self._next_rows())
@@ -120,6 +140,7 @@ class Execution:
         self._loader = None if request.load is None else Loader(self._snapshot, request.load)
         self._pending.clear()
         is_in_key_order = not (nearest or request.grouping or request.statistics or request.sort_by is not None)
+        is_in_key_order &= not request.is_scored or self._schema.score_field is None
         self._releases_keys = request.is_last and is_in_key_order
         scorer = (
             None if request.statistics is None else Scorer(self._schema, request.scorer, request.statistics, matcher)
@@ -183,6 +204,8 @@ class Execution:
             )
         if scorer is not None:
             ranked.scores = (yield from scorer.scores(ranked.table, ranked.mask()))[ranked.positions]
+        elif request.is_scored and SCORE in ranked.table.columns:
+            ranked.scores = ranked.table.columns[SCORE].values[ranked.positions]
         if nearest is None and sort_by is None:
             yield from ranked.keep_first(None if ranked.scores is None else -ranked.scores, request.rows)
 

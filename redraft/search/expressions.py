@@ -153,15 +153,42 @@ class _Builder:
         return _combined(evaluate, *arguments)
 
 
+class _ConditionBuilder(_Builder):
+    """For the FILTER of an index, in which a missing property is false, and so is any comparison with it."""
+
+    def either(self, operands: list[Expression]) -> Expression:
+        return super().either([_false_without(each, each) for each in operands])
+
+    def both(self, operands: list[Expression]) -> Expression:
+        return super().both([_false_without(each, each) for each in operands])
+
+    def comparison(self, children: list[Any]) -> Expression:
+        return _false_without(super().comparison(children), children[0], children[2])
+
+    def parameter(self, children: list[str]) -> Expression:
+        raise CommandError("ERR the FILTER of an index has no parameters")
+
+    def call(self, children: list[Any]) -> Expression:
+        if (name := children[0].lower()) in ("timefmt", "parsetime"):  # replicas may differ in their C libraries
+            raise CommandError(f"ERR the function {name}() is not supported in the FILTER of an index")
+        return super().call(children)
+
+
+def _false_without(expression: Expression, *operands: Expression) -> Expression:
+    names = {each.properties[0] for each in operands if each.is_property}
+    return _combined(lambda row, scope: expression.evaluate(row, scope) if names <= row.keys() else 0.0, expression)
+
+
 _PARSER = TextParser(_GRAMMAR, _Builder(), MAX_TOKENS)
+_CONDITION_PARSER = TextParser(_GRAMMAR, _ConditionBuilder(), MAX_TOKENS)
 
 
 @lru_cache(maxsize=64)
-def parse_expression(text: bytes) -> Expression:
+def parse_expression(text: bytes, *, is_condition: bool = False) -> Expression:
     """Parse an expression. Raises CommandError."""
     try:
         if len(text) > MAX_EXPRESSION_BYTES:
             raise TextError(f"it has more than {MAX_EXPRESSION_BYTES} bytes")
-        return _PARSER.parse(text.decode("latin-1"))  # type: ignore[no-any-return]
+        return (_CONDITION_PARSER if is_condition else _PARSER).parse(text.decode("latin-1"))  # type: ignore[no-any-return]
     except TextError as error:
         raise CommandError(f"ERR invalid expression: {error}") from None

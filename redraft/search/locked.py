@@ -17,6 +17,7 @@ from redraft.search.index.old_values import Reader
 from redraft.search.index.snapshot import Snapshot
 from redraft.search.loading import Loader
 from redraft.search.messages import Answer, Describe, Open
+from redraft.search.needs import depends_on
 from redraft.search.progress import progress_of_build
 from redraft.search.work import NO_LIMIT, Work, finish
 
@@ -32,10 +33,10 @@ def answer(
     limit_bytes: Callable[[], int],
 ) -> bytes:  # fmt: skip
     """The encoded answer to a request, whose encoding is `data`. Raises ColdReadError."""
-    index = index_of(keyspace, definition)
-    index.time_ms = now_ms
     try:
-        if not _catch_up(keyspace, definition, index):
+        index, is_committed = _choose_contents(keyspace, definition, request)
+        index.time_ms = now_ms
+        if not _catch_up(keyspace, index, is_committed=is_committed):
             progress = None
             if isinstance(request, Describe) or (isinstance(request, Open) and request.accepts_progress):
                 progress = None if index.is_built else progress_of_build(index)
@@ -49,12 +50,12 @@ def answer(
                 snapshot.keep_documents(Reader(fields, request.keeps_large))
             keyspace.indexes.open_search(request.token, Execution(snapshot, limit_bytes, streams=True))
             return messages.encode(Answer(definition))
-        if (encoded := index.answers.get((data, now_ms, hidden))) is None:
+        if (encoded := index.answers.get((definition, data, now_ms, hidden))) is None:
             (found := finish(Execution(snapshot, limit_bytes, streams=False).answer(request))).definition = definition
             if len(data) + len(encoded := messages.encode(found)) < MAX_KEPT_BYTES:
                 if len(index.answers) >= MAX_KEPT_ANSWERS:
                     del index.answers[next(iter(index.answers))]
-                index.answers[data, now_ms, hidden] = encoded
+                index.answers[definition, data, now_ms, hidden] = encoded
     except UncatchableError:
         raise
     except CommandError as error:
@@ -62,12 +63,23 @@ def answer(
     return encoded
 
 
-def _catch_up(keyspace: Keyspace, definition: Definition, index: Index) -> bool:
+def _choose_contents(keyspace: Keyspace, definition: Definition, request: messages.Request) -> tuple[Index, bool]:
+    """The contents that answer a request, and whether they outlast a rollback. Raises CommandError."""
+    index, undo_log = index_of(keyspace, definition), keyspace.undo_log
+    is_committed = undo_log is None or undo_log.keeps_index(definition, index.database)
+    for (own, database), earlier in () if index.is_built else keyspace.indexes.contents.items():
+        if database is index.database and isinstance(earlier, Index) and earlier.precedes(definition):
+            if depends_on(request, index.schema.fields[len(earlier.schema.fields) :]):
+                continue
+            return earlier, undo_log is None or is_committed or undo_log.keeps_index(own, database)
+    return index, is_committed
+
+
+def _catch_up(keyspace: Keyspace, index: Index, *, is_committed: bool) -> bool:
     """Bring an index up to date, unless that is better left to the background. Raises CommandError."""
     if not index.is_behind:
         return True
-    undo_log = keyspace.undo_log
-    if undo_log is not None and not undo_log.keeps_index(definition, index.database):
+    if not is_committed:
         try:
             return index.catch_up(NO_LIMIT, Work())
         except UncatchableError:

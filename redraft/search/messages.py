@@ -63,6 +63,13 @@ class Grouping(msgspec.Struct, frozen=True, array_like=True):
     """Each function, with its property."""
 
 
+class Needs(msgspec.Struct, frozen=True, array_like=True):
+    """The fields on which a command depends, apart from those that it loads; see `needs`."""
+
+    names: list[bytes]
+    all_text: bool = False
+
+
 class _Request(msgspec.Struct, frozen=True, array_like=True):
     index: bytes
     max_work: int
@@ -99,6 +106,8 @@ class Rank(_Request, frozen=True, tag=5):
     grouping: Grouping | None = None
     is_last: bool = False
     """Whether no later request reads the documents of its rows again."""
+    is_scored: bool = False
+    """Whether scores matter. Without `statistics`, they are those of the documents."""
 
 
 class Fetch(_Request, frozen=True, tag=6):
@@ -118,13 +127,21 @@ class Open(_Request, frozen=True, tag=7):
     """See `index.old_values.Reader`."""
     accepts_progress: bool
     """Whether an index that is being built answers with its `Progress` instead."""
+    needs: Needs | None = None
+    """None for all fields."""
 
 
 class More(_Request, frozen=True, tag=8):
     """Get the next rows of a snapshot's last request."""
 
 
-Request: TypeAlias = Names | Exists | Describe | Count | Rank | Fetch | Open | More
+class TagValues(_Request, frozen=True, tag=12):
+    """Get a row for each tag of a field, in order and perhaps repeatedly."""
+
+    field: bytes
+
+
+Request: TypeAlias = TagValues | Names | Exists | Describe | Count | Rank | Fetch | Open | More
 
 
 class Row(msgspec.Struct, array_like=True, gc=False):

@@ -57,6 +57,19 @@ class Schema(msgspec.Struct, frozen=True, array_like=True):
     score: float = 1.0
     stopwords: tuple[bytes, ...] | None = None
     """None for the default ones."""
+    condition: bytes | None = None
+    """FILTER. This and the following need feature level 34."""
+    score_field: bytes | None = None
+    added: int = 0
+    """How many of the last fields come from FT.ALTER. A value that does not fit one of them counts as missing."""
+
+    def original_fields(self) -> tuple[Field, ...]:
+        """Those of FT.CREATE."""
+        return self.fields[: len(self.fields) - self.added]
+
+    def extended(self, fields: tuple[Field, ...]) -> Schema:
+        """The result of FT.ALTER."""
+        return msgspec.structs.replace(self, fields=self.fields + fields, added=self.added + len(fields))
 
     def stopword_set(self) -> frozenset[bytes]:
         """The words that are not indexed."""

@@ -12,7 +12,7 @@ import numpy
 
 from redraft.common import portable_math
 from redraft.search.index.columns import Array
-from redraft.search.index.layouts import EMPTY, GAP, TERMS
+from redraft.search.index.layouts import EMPTY, GAP, SCORE, TERMS
 from redraft.search.index.segments import Table
 from redraft.search.matchers import Matcher
 from redraft.search.messages import Statistics
@@ -43,7 +43,8 @@ class Scorer:
                 parts = frequencies / (frequencies + K1 * (0.5 + 0.5 * self._average))
             else:
                 parts = frequencies / norms[positions]
-            scores[positions] += weight * self._idf(term.number) * self._schema.score * parts
+            own = table.columns[SCORE].values[positions] if SCORE in table.columns else self._schema.score
+            scores[positions] += weight * self._idf(term.number) * own * parts
             yield 15 + len(positions) / 100
         return scores
 

@@ -122,7 +122,7 @@ INTERNAL = (
     "receipt", "seal", "unseal", "give", "receive", "bulk", "bring", "own", "decline", "clear", "settle",
     "generations", "usage", "prepare", "commit", "abort", "store", "wait-add", "wait-remove", "wait-retry",
     "wait-share",
-    "pin-script", "clear-library", "reap-from", "reap-unlocked", "index", "expect-indexes", "drop-index",
+    "pin-script", "clear-library", "reap-from", "reap-unlocked", "index", "expect-indexes", "drop-index", "alias",
 )  # fmt: skip
 INTERNAL_READS = (
     "wait-place",
@@ -136,6 +136,7 @@ def test_writes_declare_their_keys_unless_listed_as_exceptions() -> None:
     writes = [each for each in EVERY if each.kind is Kind.DATA_WRITE and SPECULATIVE not in each.traits]
     internal = {f"redraft|{name}" for name in INTERNAL if name not in ("evict", "store", "wait-remove", "wait-retry")}
     keyless = {"flushall", "flushdb", "swapdb", "ft.create", "ft.dropindex", *internal}
+    keyless |= {"ft.alter", "ft.aliasadd", "ft.aliasupdate", "ft.aliasdel"}
     assert {each.name for each in writes if each not in WITH_KEYS} == keyless
 
 

@@ -155,6 +155,7 @@ _JSON = """JSON.SET array $.n {i} | JSON.SET object $.new{i} 1 | JSON.MSET array
     | JSON.ARRAPPEND array $.all 1 | JSON.ARRPOP array $.all"""
 _SEARCH = """FT.SEARCH index w7 | FT.SEARCH index @tag:{{t7}} | FT.SEARCH index '@number:[7 9]' SORTBY number
     | FT.SEARCH index 'all w7' | FT.AGGREGATE index w7 LOAD 1 @number | HSET doc:7 number 7.{i} ; FT.SEARCH index w7
+    | FT.ALIASADD a{i} index | FT.ALIASUPDATE a index | [FT.ALIASUPDATE a index] ; FT.ALIASDEL a
     | FT._LIST | FT.INFO index | FT.AGGREGATE index * LOAD 1 @tag WITHCURSOR COUNT 2 ; FT.CURSOR READ index {cursor}
     | FT.AGGREGATE index * LOAD 1 @tag WITHCURSOR COUNT 2 ; FT.CURSOR DEL index {cursor}"""
 _SCRIPTS = """EVAL {script} 1 hash | EVAL_RO {script} 1 hash | EVALSHA {sha} 1 hash | EVALSHA_RO {sha} 1 hash
@@ -229,7 +230,7 @@ _INTERNAL = (
     + _each_step("REDRAFT PREPARE {header} entry ; REDRAFT COMMIT {header}")
     + _each_step("REDRAFT WAITER {i} ; BLPOP none 0 ; REDRAFT UNBLOCK {i}")
     + _each_step("REDRAFT RECEIPT r{i} 4000000000000 x ; REDRAFT GET-RECEIPT r{i}")
-    + _each_step("REDRAFT INDEX {indexes} ; REDRAFT DROP-INDEX other")
+    + _each_step("REDRAFT INDEX {indexes} ; REDRAFT ALIAS b other ; REDRAFT DROP-INDEX other")
     + _each_step(
         """REDRAFT WAIT-ADD {i} 0 1 XREADGROUP GROUP g c BLOCK 0 STREAMS groups > ; REDRAFT WAIT-PLACE {i} groups
         ; REDRAFT WAIT-SKIPS {j} 0 XREADGROUP GROUP g c BLOCK 0 STREAMS groups >
@@ -310,7 +311,8 @@ LINEAR = {
     "search": """FT.SEARCH index all | FT.SEARCH index * SORTBY number
         | [FT.CREATE other PREFIX 1 doc: SCHEMA word TEXT v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2]
         ; FT.HYBRID other SEARCH all VSIM @v $v PARAMS 2 v a ; [FT.DROPINDEX other]
-        | FT.AGGREGATE index * GROUPBY 1 @tag REDUCE COUNT 0
+        | FT.AGGREGATE index * GROUPBY 1 @tag REDUCE COUNT 0 | FT.TAGVALS index tag
+        | [FT.CREATE other PREFIX 1 doc: SCHEMA tag TAG] ; FT.ALTER other SCHEMA ADD word TEXT ; [FT.DROPINDEX other]
         | [FT.CREATE other PREFIX 1 doc: SCHEMA tag TAG] ; FT.DROPINDEX other
         | FT.CREATE other PREFIX 1 doc: SCHEMA tag TAG ; FT.DROPINDEX other""",
     "server": """DEBUG DIGEST | REDRAFT DIGEST | REDRAFT SLOT-KEYS 7 9 | DEBUG RELOAD | DEBUG LOADAOF

@@ -36,11 +36,10 @@ class Indexer:
         """The indexes that can make progress, with the smallest backlog first."""
         if self._shard.raft.is_halted or not self._shard.keyspace.library.indexes:
             return []
-        from redraft.search.index.contents import index_of
+        from redraft.search.index.contents import maintained_indexes
 
         keyspace, behind = self._shard.keyspace, []
-        for definition in keyspace.library.indexes.values():
-            index = index_of(keyspace, definition)
+        for index in maintained_indexes(keyspace):
             index.lacks_memory = not index.is_built and index.size > 0 and self._lacks_memory()
             behind += [index] if index.has_work else []
         return sorted(

@@ -54,6 +54,8 @@ class Cursor:
     """For each read."""
     rows: deque[Record] = field(default_factory=deque)
     used_ns: int = 0
+    aliases: tuple[bytes, ...] = ()
+    """Those of its index when it was opened."""
 
     def memory_bytes(self) -> int:
         """Estimated memory usage."""
@@ -119,7 +121,8 @@ class Cursors:
     def maybe_get(self, number: int, index: bytes, user: bytes) -> Cursor | None:
         """A cursor that this user has opened on this index. It counts as used."""
         self._expire(is_due=False)
-        if (cursor := self.open.get(number)) is None or (cursor.index, cursor.user) != (index, user):
+        cursor = self.open.get(number)
+        if cursor is None or cursor.user != user or index not in (cursor.index, *cursor.aliases):
             return None
         cursor.used_ns = self._clock.monotonic_ns()
         return cursor

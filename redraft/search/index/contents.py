@@ -24,6 +24,7 @@ from redraft.keyspace.database import Database
 from redraft.keyspace.expiry_index import NEVER_MS
 from redraft.keyspace.indexes import Definition
 from redraft.keyspace.keyspace import Keyspace
+from redraft.search.conditions import maybe_condition
 from redraft.search.documents import InvalidDocumentError, maybe_source
 from redraft.search.index.layouts import FINGERPRINT, layouts_of
 from redraft.search.index.old_values import OldValues
@@ -51,6 +52,11 @@ class Index:
         self.database, self.prefixes = database, definition.prefixes
         self.schema = schema_of(definition)
         self.layouts = layouts_of(self.schema)
+        self._condition = maybe_condition(self.schema)
+        self._identifiers = [each.identifier for each in self.schema.fields]
+        """All that it reads from a document."""
+        self._identifiers += self._condition.identifiers.values() if self._condition else ()
+        self._identifiers += () if self.schema.score_field is None else [self.schema.score_field]
         self.segments: list[Segment] = []
         """Oldest first."""
         self.size = 0
@@ -103,6 +109,13 @@ class Index:
         """End its snapshots, and return the large containers for lazy freeing."""
         self.is_dropped, self._merging, self._merged, self._unsealed = True, None, {}, []
         return [*self._drafts_of, self.stale, self._outdated, _Discarded(self.segments)]
+
+    def precedes(self, definition: Definition) -> bool:
+        """Whether it is built, and FT.ALTER turns its definition into this one."""
+        if not self.is_built or definition.prefixes != self.prefixes:
+            return False
+        added = (later := schema_of(definition)).fields[len(self.schema.fields) :]
+        return bool(added) and self.schema.extended(added) == later
 
     def __contains__(self, key: bytes) -> bool:
         return key in self._drafts_of[hash(key) % PARTITIONS]
@@ -162,7 +175,8 @@ class Index:
             while self.stale and work < 2 * STEP_WORK:
                 values = self._maybe_values(key := self.stale.pop())
                 fingerprint = xxh3_64_intdigest(encoded := _encode(values))
-                work += (units := 5 + len(self.layouts) + len(encoded) / 25)
+                filtering = self._condition.work.take() if self._condition else 0
+                work += (units := 5 + len(self.layouts) + len(encoded) / 25 + filtering)
                 if limit is not None:
                     self.stale.add(key)  # in case the work runs out
                     limit.charge(3 * units)  # sealing takes the rest
@@ -193,9 +207,11 @@ class Index:
             if (source := maybe_source(database, key, schema, self.time_ms)) is None:
                 return None
             if database.field_deadlines.size:
-                self._periods.add(key, source.deadlines(schema), self.time_ms)
+                self._periods.add(key, source.deadlines(self._identifiers), self.time_ms)
                 if (end_ms := database.field_deadlines.ends.get(key)) is not None:
                     deadline_ms = end_ms if deadline_ms is None else min(end_ms, deadline_ms)
+            if self._condition and not self._condition.holds(key, source):
+                return None
             values = source.field_values(schema)
         except InvalidDocumentError as error:
             failure = str(error)
@@ -206,8 +222,10 @@ class Index:
             failure = "its value was lost to disk corruption"
         deadline = [] if deadline_ms is None else [deadline_ms]
         if failure or source is None:
-            return [*[[] for _ in schema.fields], deadline, [failure.encode()], []]
-        return [*values, deadline, [], [*source.irregular]]
+            scores = [] if schema.score_field is None else [[schema.score]]
+            return [*[[] for _ in schema.fields], deadline, [failure.encode()], [], *scores]
+        scores = [] if schema.score_field is None else [[source.score(schema.score_field, schema.score)]]
+        return [*values, deadline, [], [*source.irregular], *scores]
 
     def _delete_if_changed(self, key: bytes, drafts: dict[bytes, int], fingerprint: int) -> bool:
         if (position := self._draft.positions.get(key)) is not None:
@@ -342,7 +360,16 @@ class _Periods:
 
 def index_of(keyspace: Keyspace, definition: Definition) -> Index:
     """The contents of an index on database 0, which are empty at the first call."""
+    definition = definition.without_aliases()
     index = keyspace.indexes.contents.get((definition, keyspace.databases[0]))
     if not isinstance(index, Index):
         keyspace.add_index_contents(definition, index := Index(definition, keyspace.databases[0]))
     return index
+
+
+def maintained_indexes(keyspace: Keyspace) -> list[Index]:
+    """The contents of all indexes, including those from before an FT.ALTER while they are in use."""
+    current = {index_of(keyspace, each) for each in keyspace.library.indexes.values()}
+    if len(current) < len(keyspace.indexes.contents):
+        keyspace.prune_indexes()
+    return [each for each in keyspace.indexes.contents.values() if isinstance(each, Index)]

@@ -36,6 +36,8 @@ DEADLINE, FAILURE, IRREGULAR, FINGERPRINT = (
 )
 """These follow a document's fields: when its key expires, why it is left out, `Source.irregular`, and a hash of the
 rest."""
+SCORE = ("score", b"")
+"""With SCORE_FIELD, this precedes the fingerprint."""
 
 GAP = b"\0"
 """In a TEXT field's words, this separates values, and stands for a value without words."""
@@ -48,8 +50,9 @@ def layouts_of(schema: Schema) -> dict[Name, Layout]:
     found: dict[Name, Layout] = {}
     for source, field in enumerate(schema.fields):
         found |= {(role, field.name): each for role, each in _field_layouts(schema, field, source).items()}
+    scores = [] if schema.score_field is None else [(SCORE, "d")]
     for at, (name, type_code) in enumerate(
-        ((DEADLINE, "q"), (FAILURE, STRINGS), (IRREGULAR, STRINGS), (FINGERPRINT, "Q"))
+        ((DEADLINE, "q"), (FAILURE, STRINGS), (IRREGULAR, STRINGS), *scores, (FINGERPRINT, "Q"))
     ):
         found[name] = Layout(len(schema.fields) + at, type_code)
     return found

@@ -61,6 +61,9 @@ def digest_of(point: FlushPoint, records: Iterator[tuple[bytes, bytes]], read_pa
         fields[-1] = older  # below feature level 25, a ledger has only these fields
     if not (library := point.keyspace.library).indexes:  # nor has a library that field below level 29
         fields[fields.index(library)] = structs.astuple(library)[:4]
+    else:  # nor a definition aliases below level 34
+        indexes = {name: each if each.aliases else structs.astuple(each)[:2] for name, each in library.indexes.items()}
+        fields[fields.index(library)] = *structs.astuple(library)[:4], indexes
     whole = hashlib.sha256(msgspec.msgpack.encode((point.applied, fields)))
     keys = 0
     for key, stored in records:

@@ -18,6 +18,7 @@ from operator import attrgetter
 import msgspec
 
 from redraft.commands.table import CommandTable
+from redraft.keyspace.indexes import resolve
 from redraft.keyspace.key_set import DOCUMENTS, INDEXES, PREFIXES, WHOLE_SHARD, KeySet
 from redraft.keyspace.transactions import Ledger
 from redraft.keyspace.waiters import DbKey
@@ -463,7 +464,7 @@ class LockTable:
     def _prefixes(self, names: set[DbKey]) -> list[bytes]:
         """The prefixes among these names, and those of the indexes among them."""
         indexes = self._shard.keyspace.library.indexes
-        named = [indexes[name] for database, name in names if database == DOCUMENTS and name in indexes]
+        named = filter(None, [indexes.get(resolve(indexes, name)) for database, name in names if database == DOCUMENTS])
         return [name for database, name in names if database == PREFIXES] + [p for each in named for p in each.prefixes]
 
     def _deny_taken(self, request: KeyLock, reserved: set[DbKey]) -> None:

@@ -20,6 +20,7 @@ from redraft.search.aggregation import Apply, Arrange, Filter, Group, Matched, P
 from redraft.search.expressions import Record
 from redraft.search.functions import with_text
 from redraft.search.messages import Grouping, Load, Row, Search
+from redraft.search.needs import needs_of
 from redraft.search.query_syntax import parse_query
 from redraft.search.reducers import COMBINABLE
 from redraft.search.schema import NUMERIC, TAG, TEXT, Schema
@@ -121,7 +122,8 @@ def aggregate(shards: Shards, argv: list[bytes]) -> Reply:
     options = parse_options(_OPTIONS, argv, 3, steps)
     query = search_of(argv[2], options)
     fields, load = loaded_fields(options, steps, {SCORE} if b"addscores" in options else set(), (KEY,))
-    return read(shards, plan_of(argv[1], options, load), _Aggregation(query, options, steps, fields, load).run)
+    plan = plan_of(argv[1], options, load)._replace(needs=needs_of(query, is_scored=b"addscores" in options))
+    return read(shards, plan, _Aggregation(query, options, steps, fields, load).run)
 
 
 class _Aggregation:
@@ -153,8 +155,9 @@ class _Aggregation:
         is_filtered = [type(each) for each in self._steps if isinstance(each, (Filter, Group))][-1:] == [Filter]
         total, pipeline = yield from self._start(reading, is_last=not is_filtered)
         cursor = Cursor(
-            reading.index, reading.session.user, reading.search, pipeline.take, total, count, idle_ms, reading.max_work
-        )
+            reading.definition.own_name(reading.index), reading.session.user, reading.search, pipeline.take, total,
+            count, idle_ms, reading.max_work, aliases=reading.definition.aliases,
+        )  # fmt: skip
         yield from cursor.read_ahead((COUNTED_ROWS if is_filtered else 1) if reading.streams else NO_LIMIT)
         if pipeline.counted is not None:
             cursor.total = yield from pipeline.count()

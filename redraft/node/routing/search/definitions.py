@@ -1,4 +1,4 @@
-"""FT.CREATE, FT.DROPINDEX and FT._LIST."""
+"""FT.CREATE, FT.ALTER, FT.DROPINDEX and FT._LIST."""
 
 from __future__ import annotations
 
@@ -20,9 +20,22 @@ from redraft.levels import NEWEST, SEARCH_SNAPSHOTS
 from redraft.node.routing.search.arguments import language, listed, not_supported, one_of, parse_options, unexpected
 from redraft.node.routing.search.shards import Shards, coordinated, search_command
 from redraft.resp.reply import OK, SetReply
-from redraft.search.messages import Exists, Names
+from redraft.search.conditions import maybe_condition
+from redraft.search.messages import Answer, Names
 from redraft.search.numbers import maybe_number
-from redraft.search.schema import ELEMENT_BYTES, GEO, METRICS, NUMERIC, TAG, TEXT, VECTOR, Field, Schema, VectorOptions
+from redraft.search.schema import (
+    ELEMENT_BYTES,
+    GEO,
+    METRICS,
+    NUMERIC,
+    TAG,
+    TEXT,
+    VECTOR,
+    Field,
+    Schema,
+    VectorOptions,
+    schema_of,
+)
 from redraft.search.unicode import lowered
 from redraft.values.json.path_syntax import parse_path
 
@@ -49,6 +62,7 @@ def _separator(word: bytes) -> bytes:
 _INDEX_OPTIONS = Grammar(
     Option(b"on", one_of("key type", "HASH", "JSON")),
     Option(b"prefix", read=listed("PREFIX", MAX_PREFIXES), once=True),
+    Option(b"filter score_field", bytes),
     Option(b"language", language),
     Option(b"score", _number("SCORE", 1)),
     Option(b"stopwords", read=listed("STOPWORDS"), once=True),
@@ -84,6 +98,13 @@ def _vector(argv: list[bytes], at: int, level: int) -> tuple[VectorOptions, int]
     return VectorOptions(algorithm, *required, tuning, algorithm == "HNSW" and level >= SEARCH_SNAPSHOTS), at
 
 
+def _json_path(text: bytes) -> bytes:
+    """A path in the syntax with `$`. Raises CommandError."""
+    if parse_path(text).is_legacy:
+        parse_path(text := b"$" if text == b"." else (b"$" if text.startswith((b".", b"[")) else b"$.") + text)
+    return text
+
+
 def _field(argv: list[bytes], at: int, level: int, *, is_json: bool) -> tuple[Field, int]:
     identifier = name = argv[at]
     if at + 1 == len(argv) or argv[at + 1].lower() not in _TYPE_NAMES:
@@ -94,8 +115,7 @@ def _field(argv: list[bytes], at: int, level: int, *, is_json: bool) -> tuple[Fi
         if at + 3 >= len(argv):
             raise CommandError("ERR AS needs a name and a field type")
         name, at = argv[at + 2], at + 2
-    if is_json and parse_path(identifier).is_legacy:
-        raise CommandError(f"ERR the path {errors.printable(identifier, 64)} must start with $")
+    identifier = _json_path(identifier) if is_json else identifier
     kind, at = _KINDS(argv[at + 1]), at + 2
     vector, at = _vector(argv, at, level) if kind == VECTOR else (None, at)
     end = at  # a field may be named like an option, as in `weight NUMERIC`
@@ -122,24 +142,41 @@ def _starts_field(argv: list[bytes], at: int) -> bool:
     return (run - 2 * ends_at_alias) % 2 == 1
 
 
-def parse_definition(argv: list[bytes], level: int = NEWEST) -> Definition:
-    """The definition in a call of FT.CREATE. Raises CommandError."""
-    if sum(map(len, argv)) + len(argv) > MAX_DEFINITION_BYTES:
-        raise CommandError(f"ERR an index definition may have at most {MAX_DEFINITION_BYTES} bytes")
-    options, at = _INDEX_OPTIONS.parse_prefix(argv, 2)
-    if at < len(argv) and argv[at].lower() != b"schema":
-        raise unexpected(_INDEX_OPTIONS, argv[at])
-    is_json, fields, at = options.get(b"on") == "JSON", dict[bytes, Field](), at + 1
+def _fields(
+    argv: list[bytes], at: int, level: int, existing: tuple[Field, ...] = (), *, is_json: bool
+) -> tuple[Field, ...]:
+    """The fields in the rest of a command."""
+    fields = {each.name: each for each in existing}
     while at < len(argv) and len(fields) <= MAX_FIELDS:
         field, at = _field(argv, at, level, is_json=is_json)
         if fields.setdefault(field.name, field) is not field:
             raise CommandError(f"Duplicate field in schema - {errors.printable(field.name, 64)}")
     if not 0 < len(fields) <= MAX_FIELDS:
         raise CommandError(f"ERR an index needs SCHEMA with 1 to {MAX_FIELDS} fields")
+    return (*fields.values(),)[len(existing) :]
+
+
+def _require_size(words: list[bytes]) -> None:
+    if sum(map(len, words)) + len(words) > MAX_DEFINITION_BYTES:
+        raise CommandError(f"ERR an index definition may have at most {MAX_DEFINITION_BYTES} bytes")
+
+
+def parse_definition(argv: list[bytes], level: int = NEWEST) -> Definition:
+    """The definition in a call of FT.CREATE. Raises CommandError."""
+    _require_size(argv)
+    options, at = _INDEX_OPTIONS.parse_prefix(argv, 2)
+    if at < len(argv) and argv[at].lower() != b"schema":
+        raise unexpected(_INDEX_OPTIONS, argv[at])
+    if level < SEARCH_SNAPSHOTS and options.keys() & {b"filter", b"score_field"}:
+        raise CommandError(f"ERR FILTER and SCORE_FIELD need feature level {SEARCH_SNAPSHOTS}")
+    is_json, score_field = options.get(b"on") == "JSON", options.get(b"score_field")
     stopwords = tuple(sorted({*map(lowered, options[b"stopwords"])})) if b"stopwords" in options else None
     schema = Schema(
-        is_json, (*fields.values(),), options.get(b"language", "english"), options.get(b"score", 1.0), stopwords
-    )
+        is_json, _fields(argv, at + 1, level, is_json=is_json), options.get(b"language", "english"),
+        options.get(b"score", 1.0), stopwords, options.get(b"filter"),
+        _json_path(score_field) if is_json and score_field is not None else score_field,
+    )  # fmt: skip
+    maybe_condition(schema)
     return Definition(tuple(options.get(b"prefix") or [b""]), msgspec.msgpack.encode(schema))
 
 
@@ -154,19 +191,39 @@ def _creation_locks(argv: list[bytes]) -> KeySet:
 @search_command(
     "FT.CREATE", -5, "write denyoom", summary="Create an index on hashes or JSON documents", locks=_creation_locks,
     complexity="O(1); the existing keys are indexed in the background.",
-    syntax="index:string [ON (HASH|JSON)] [PREFIX count prefix...] [LANGUAGE language] [SCORE score] "
-    "[STOPWORDS count stopword...] SCHEMA {identifier [AS name] type [option...]}...",
+    syntax="index:string [ON (HASH|JSON)] [PREFIX count prefix...] [FILTER expression] [LANGUAGE language] "
+    "[SCORE score] [SCORE_FIELD field] [STOPWORDS count stopword...] SCHEMA {identifier [AS name] type [option...]}...",
 )  # fmt: skip
 @coordinated
 def create(shards: Shards, argv: list[bytes]) -> Reply:
     if shards.database:
         raise CommandError("Cannot create index on db != 0")
     shards.require_access(definition := parse_definition(argv, shards.level), READ)
-    if argv[1] in (names := _names(shards)):
+    if argv[1] in (names := _names(answers := shards.ask(Names(argv[1], 0)))):
         raise CommandError("Index already exists")
+    if any(each.definition and argv[1] in each.definition.aliases for each in answers):
+        raise CommandError("Index already exists: the name is an alias")
     if len(names) >= MAX_INDEXES:
         raise CommandError(f"ERR there may be at most {MAX_INDEXES} indexes")
     shards.write(b"INDEX", encode_definitions({argv[1]: definition}))
+    return OK
+
+
+@search_command(
+    "FT.ALTER", -5, "write denyoom", summary="Add fields to an index", level=SEARCH_SNAPSHOTS,
+    complexity="O(1); the existing keys are indexed in the background.", locks=lambda argv: KeySet(writes={INDEXES}),
+    syntax="index:string SCHEMA ADD {identifier [AS name] type [option...]}...",
+)  # fmt: skip
+@coordinated
+def alter(shards: Shards, argv: list[bytes]) -> Reply:
+    for word, expected in zip(argv[2:4], (b"schema", b"add"), strict=True):
+        if word.lower() != expected:
+            raise not_supported(word)
+    schema = schema_of(definition := shards.definition(argv[1], UNKNOWN_INDEX))
+    _require_size([*argv, *definition.prefixes, definition.schema])
+    schema = schema.extended(_fields(argv, 4, shards.level, schema.fields, is_json=schema.is_json))
+    altered = msgspec.structs.replace(definition, schema=msgspec.msgpack.encode(schema))
+    shards.write(b"INDEX", encode_definitions({definition.own_name(argv[1]): altered}))
     return OK
 
 
@@ -180,21 +237,21 @@ def drop(shards: Shards, argv: list[bytes]) -> Reply:
     for position, word in enumerate(argv[2:]):
         if position or word.lower() != b"dd":
             raise not_supported(word)
-    if not (definitions := [each.definition for each in shards.ask(Exists(argv[1], 0)) if each.definition]):
+    if not (definitions := shards.any_definitions(argv[1])):
         raise CommandError(UNKNOWN_INDEX)
-    for each in dict.fromkeys(definitions):
+    for each in definitions:
         shards.require_access(each, READ_WRITE if len(argv) > 2 else READ)
     shards.write(b"DROP-INDEX", argv[1], *[b"DD"] * (len(argv) - 2))
-    shards.calls.defer(partial(shards.calls.node.searches.cursors.close_all, argv[1]))
+    shards.calls.defer(partial(shards.calls.node.searches.cursors.close_all, definitions[0].own_name(argv[1])))
     return OK
 
 
-def _names(shards: Shards) -> list[bytes]:
-    first, *others = (each.names for each in shards.ask(Names(b"", 0)))
+def _names(answers: list[Answer]) -> list[bytes]:
+    first, *others = (each.names for each in answers)
     return sorted({*first}.intersection(*others))
 
 
 @search_command("FT._LIST", 1, "readonly", summary="List the indexes", locks=lambda argv: KeySet(reads={INDEXES}))
 @coordinated
 def list_indexes(shards: Shards, argv: list[bytes]) -> Reply:
-    return SetReply(_names(shards))
+    return SetReply(_names(shards.ask(Names(b"", 0))))

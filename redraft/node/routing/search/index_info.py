@@ -15,6 +15,8 @@ from redraft.search.numbers import format_number
 from redraft.search.schema import TAG, TEXT, Field, VectorOptions, schema_of
 from redraft.search.work import Steps
 
+NOT_FOUND = f"{UNKNOWN_INDEX}: index not found"
+"""Clients of RediSearch look for the first words, and those of valkey-search for the last."""
 _HNSW_DEFAULTS = {b"m": b"16", b"ef_construction": b"200"}
 
 
@@ -50,7 +52,7 @@ def _attribute(field: Field) -> Reply:
 @search_command("FT.INFO", 2, "readonly", summary="Describe an index", syntax="index:string", locks=reading_locks)
 @coordinated
 def info(shards: Shards, argv: list[bytes]) -> Reply:
-    return read(shards, Plan(argv[1], UNKNOWN_INDEX, accepts_progress=True), _describe)
+    return read(shards, Plan(argv[1], NOT_FOUND, accepts_progress=True), _describe)
 
 
 def _describe(reading: Reading) -> Steps[Reply]:
@@ -62,8 +64,10 @@ def _describe(reading: Reading) -> Steps[Reply]:
     described = [
         (b"key_type", b"JSON" if schema.is_json else b"HASH"),
         (b"prefixes", list(definition.prefixes)),
+        *([] if schema.condition is None else [(b"filter", schema.condition)]),
         (b"default_language", schema.language.encode()),
         (b"default_score", schema.score),
+        *([] if schema.score_field is None else [(b"score_field", schema.score_field)]),
     ]
     errors = [
         (b"indexing failures", failures),
@@ -71,7 +75,7 @@ def _describe(reading: Reading) -> Steps[Reply]:
         (b"last indexing error key", key),
     ]
     return Map([
-        (b"index_name", reading.index),
+        (b"index_name", definition.own_name(reading.index)),
         (b"index_options", []),
         (b"index_definition", Map(described)),
         (b"attributes", list(map(_attribute, schema.fields))),
@@ -83,4 +87,6 @@ def _describe(reading: Reading) -> Steps[Reply]:
         (b"percent_indexed", documents / (documents + unindexed) if unindexed else 1.0),
         *([] if schema.stopwords is None else [(b"stopwords_list", list(schema.stopwords))]),
         (b"Index Errors", Map(errors)),
+        *([(b"aliases", list(definition.aliases))] if definition.aliases else []),
+        *([(b"added_attributes", schema.added)] if schema.added else []),
     ])  # fmt: skip

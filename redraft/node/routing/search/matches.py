@@ -59,7 +59,9 @@ def find_matches(reading: Reading, request: Rank, *, needs_scores: bool) -> Step
             [each.statistics for each in (yield from reading.ask(Count(request.index, request.max_work, search)))]
         )
     wanted = rows if (nearest := query.nearest) is None else result_count(substituted(nearest.size, search.parameters))
-    answers = yield from reading.ask(structs.replace(request, rows=wanted, statistics=statistics))
+    answers = yield from reading.ask(
+        structs.replace(request, rows=wanted, statistics=statistics, is_scored=needs_scores)
+    )
     sources: list[RowSource] = [
         ShardRows(reading, *each).take for each in zip(reading.shard_indexes, answers, strict=True)
     ]

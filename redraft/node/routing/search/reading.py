@@ -14,7 +14,7 @@ from redraft.node.routing.search.shards import Shards
 from redraft.node.searches.cursors import Cursor
 from redraft.node.searches.service import RunningSearch
 from redraft.node.transactions.prediction.calls import Continuation, Continuing
-from redraft.search.messages import Answer, Load, Open, Request
+from redraft.search.messages import Answer, Load, Needs, Open, Request
 from redraft.search.schema import Schema, schema_of
 from redraft.search.work import MAX_WORK, NO_LIMIT, TOO_MUCH_WORK, Steps, finish, limited
 
@@ -33,6 +33,8 @@ class Plan(NamedTuple):
     max_work: int = NO_LIMIT
     has_cursor: bool = False
     accepts_progress: bool = False
+    needs: Needs | None = None
+    """Without this, it waits for all fields that FT.ALTER has added."""
 
 
 class Reading:
@@ -98,7 +100,7 @@ class _OnSnapshots(Reading, Continuation):
     def __init__(self, shards: Shards, plan: Plan, steps_of: Callable[[Reading], Steps[Reply]]) -> None:
         calls, token = shards.calls, hash((shards.calls.next_seed(),))
         keeps_large = plan.has_cursor or calls.continuing is not Continuing.REPEATABLY
-        request = Open(plan.index_name, 0, token, plan.load, keeps_large, plan.accepts_progress)
+        request = Open(plan.index_name, 0, token, plan.load, keeps_large, plan.accepts_progress, plan.needs)
         self.definition, answers = shards.read(dict.fromkeys(calls.all_shards(), request), plan.unknown)
         self._unbuilt = {shard: each for shard, each in zip(calls.all_shards(), answers, strict=True) if each.progress}
         holders = {

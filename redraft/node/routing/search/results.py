@@ -10,7 +10,7 @@ from redraft.commands.command import Reply
 from redraft.errors import CommandError
 from redraft.resp.budget import TOO_LARGE
 from redraft.resp.encoder import encode, encode_all
-from redraft.resp.reply import ByProtocol, Encoded, Map
+from redraft.resp.reply import ByProtocol, Encoded, Map, SetReply
 from redraft.search.functions import Loaded
 from redraft.search.numbers import format_number
 
@@ -68,6 +68,12 @@ class Results:
             return reply_with([each for row in self.rows for each in _elements(row, self._form)])
         head, tail = encode(reply_with(Encoded(_ROWS, _ROWS)), self._protocol).split(_ROWS)
         return self._between(head + b"*%d\r\n" % self._elements, tail)
+
+    def as_set(self) -> Reply:
+        """The elements of flat rows as a set."""
+        if not self._protocol:
+            return SetReply([value for row in self.rows for _, value in row])
+        return self._between((b"*%d\r\n" if self._protocol == 2 else b"~%d\r\n") % self._elements, b"")
 
     def _between(self, head: bytes, tail: bytes) -> Encoded:
         return Encoded(data := b"".join((head, self._encoded, tail)), data)

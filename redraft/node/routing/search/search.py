@@ -24,6 +24,7 @@ from redraft.node.routing.search.results import Results, attributes
 from redraft.node.routing.search.shards import Shards, coordinated, reading_locks, search_command
 from redraft.search.documents import Cell
 from redraft.search.messages import Fetch, Load, Row, Search
+from redraft.search.needs import needs_of
 from redraft.search.ordering import collect
 from redraft.search.query_syntax import parse_query
 from redraft.search.state import State
@@ -69,19 +70,21 @@ def search(shards: Shards, argv: list[bytes]) -> Reply:
     returned = [] if b"nocontent" in options or not count else returned
     sorted_by = [(name, name) for name in options.get(b"sortby", ())[:1]]
     plan = plan_of(argv[1], options, Load([*(returned or ()), *sorted_by], returned is None))
-    parse_query(query.text, query.dialect)  # a syntax error precedes an unknown index
-    return read(shards, plan, partial(_search, query, options, returned))
+    needs = needs_of(query, options.get(b"sortby", [None])[0], is_scored=_needs_scores(query, options))
+    return read(shards, plan._replace(needs=needs), partial(_search, query, options, returned))
+
+
+def _needs_scores(query: Search, options: Found) -> bool:
+    is_ranked = b"sortby" not in options and parse_query(query.text, query.dialect).nearest is None
+    return options.get(b"limit", (0, 10))[1] > 0 and (is_ranked or b"withscores" in options)
 
 
 def _search(
     query: Search, options: Found, returned: list[tuple[bytes, bytes]] | None, reading: Reading
 ) -> Steps[Reply]:
     (offset, count), (sort_by, descending) = options.get(b"limit", (0, 10)), options.get(b"sortby", (None, False))
-    is_ranked = sort_by is None and parse_query(query.text, query.dialect).nearest is None
     request = rank_request(reading, query, options, count and offset + count, sort_by=sort_by, descending=descending)
-    matches = yield from find_matches(
-        reading, request, needs_scores=count > 0 and (is_ranked or b"withscores" in options)
-    )
+    matches = yield from find_matches(reading, request, needs_scores=_needs_scores(query, options))
     rows = (yield from collect(matches.take, reading.search.state))[offset:]
     is_sorted_json = reading.schema.is_json and sort_by is not None
     load = Load(returned or [(sort_by, sort_by)] * is_sorted_json, returned is None, query.dialect > 2)

@@ -15,7 +15,7 @@ from redraft.commands.command import Command, Reply
 from redraft.commands.context import Context
 from redraft.commands.table import command
 from redraft.errors import CommandError
-from redraft.keyspace.indexes import Definition
+from redraft.keyspace.indexes import Definition, resolve
 from redraft.keyspace.key_set import DOCUMENTS, INDEXES, KeySet
 from redraft.levels import JSON_AND_SEARCH
 from redraft.node.transactions.multikey.shard_reads import fingerprint, internal_read
@@ -40,9 +40,10 @@ def answer_request(context: Context, argv: list[bytes]) -> Reply:
     except msgspec.DecodeError as error:
         raise CommandError(errors.SYNTAX) from error
     definitions = context.keyspace.library.indexes
+    definition = definitions.get(resolve(definitions, request.index))
     if isinstance(request, Names):
-        return [fingerprint(argv), messages.encode(Answer(names=[*definitions]))]
-    if (definition := definitions.get(request.index)) is None or isinstance(request, Exists):
+        return [fingerprint(argv), messages.encode(Answer(definition, names=[*definitions]))]
+    if definition is None or isinstance(request, Exists):
         return [fingerprint(argv), messages.encode(Answer(definition))]
     from redraft.search.locked import answer
 
@@ -95,6 +96,14 @@ class Shards:
         if any(each.is_behind for each in answers):
             raise Postponed
         return definition, answers
+
+    def definition(self, name: bytes, unknown: str) -> Definition:
+        """The index with a name or alias, as in `read`."""
+        return self.read(dict.fromkeys(self.calls.all_shards(), Exists(name, 0)), unknown)[0]
+
+    def any_definitions(self, name: bytes) -> list[Definition]:
+        """The distinct indexes that have a name or alias in some shard."""
+        return [*dict.fromkeys(each.definition for each in self.ask(Exists(name, 0)) if each.definition)]
 
     @property
     def level(self) -> int:

@@ -19,11 +19,12 @@ def is_search_step(argv: list[bytes]) -> bool:
 def reindex_rolled_back(keyspace: Keyspace) -> None:
     """Index the keys that a run has just restored, if they are too many for the next run's search. That search would
     otherwise postpone the operation, and every new attempt would end the same way."""
-    for definition in keyspace.library.indexes.values():
-        from redraft.search.index.contents import index_of
-        from redraft.search.locked import INLINE_KEYS
+    if not keyspace.library.indexes:
+        return
+    from redraft.search.index.contents import maintained_indexes
+    from redraft.search.locked import INLINE_KEYS
 
-        index = index_of(keyspace, definition)
+    for index in maintained_indexes(keyspace):
         if index.is_built and len(index.stale) > INLINE_KEYS:
             with suppress(ColdReadError):  # the next search reports it
                 index.catch_up(keyspace.indexes.marks)

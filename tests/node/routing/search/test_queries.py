@@ -137,7 +137,7 @@ def test_resp3():
         ),
         ("FT.CREATE i SCHEMA a GEOSHAPE", "GEOSHAPE is not supported"),
         ("FT.CREATE i SCHEMA a TAG a TEXT", "Duplicate field"),
-        ("FT.ALTER shop SCHEMA ADD a TAG", "unsupported"),
+        ("FT.SYNDUMP shop", "unsupported"),
     ],
     ids=lambda each: str(each)[:40],
 )
