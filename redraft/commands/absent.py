@@ -24,7 +24,7 @@ _SEARCH_NAMES_BY_REASON = {
     "use FT.DROPINDEX": "ft.drop",
     "redraft has no synonyms, suggestions or spelling correction": "ft.dictadd ft.dictdel ft.dictdump ft.spellcheck "
     "ft.sugadd ft.sugdel ft.sugget ft.suglen ft.syndump ft.synupdate",
-    "redraft has no query plans or search settings": "ft.config ft.explain ft.explaincli ft.profile",
+    "redraft has no query profiler or search settings": "ft.config ft.profile",
     "documents are ordinary keys: use the hash or JSON commands": "ft.add ft.del ft.get ft.mget",
 }
 _SEARCH_REASONS = {name.encode(): reason for reason, names in _SEARCH_NAMES_BY_REASON.items() for name in names.split()}

@@ -17,8 +17,9 @@ from redraft.search.matchers import AnyOf, HasTerm, Matcher, Term, WithinDistanc
 from redraft.search.messages import Search
 from redraft.search.neighbours import Distances
 from redraft.search.numbers import maybe_number, maybe_point
+from redraft.search.proximity import ANY_SLOP, Close
 from redraft.search.query import Node, Pattern, Phrase, Word
-from redraft.search.query_syntax import distance_name, parse_query, substituted
+from redraft.search.query_syntax import affix_of, distance_name, parse_query, substituted
 from redraft.search.schema import GEO, NUMERIC, TAG, TEXT, VECTOR, Field, Schema
 from redraft.search.unicode import lowered
 from redraft.search.vectors import maybe_vector
@@ -33,7 +34,12 @@ MAX_WEIGHT = 1e100
 """An overflow could make a score NaN, which has no order."""
 
 
-class _NoFieldError(CommandError):
+Slop = tuple[int, bool]
+"""`$slop` and `$inorder`."""
+NO_SLOP = -1, False
+
+
+class NoFieldError(CommandError):
     """A query names no field of the right kind, which in dialect 1 matches nothing."""
 
 
@@ -65,14 +71,14 @@ class Binding:
         """Raises CommandError."""
         self._schema, self.search, self.work = schema, search, Work()
         self._fields = {each.name: each for each in schema.fields}
-        self._stopwords = () if search.keeps_stopwords else schema.stopword_set()
+        self.stopwords = () if search.keeps_stopwords else schema.stopword_set()
         self._weight = 1.0
         """The product of the weights around the current node."""
         self.terms: list[Term] = []
         """By `Term.number`."""
         self.distances: dict[bytes, WithinDistance] = {}
         """The vector ranges that yield their distances, by name."""
-        parsed = parse_query(search.text, search.dialect)
+        self.parsed = parsed = parse_query(search.text, search.dialect, is_legacy=search.is_legacy)
         conditions = [self._bind(parsed.filter, self._searched(schema.text_fields())) or AnyOf()]
         conditions += [self._range(query.Range(*each), {}) for each in search.ranges]
         conditions += [] if search.keys is None else [matchers.Keys(search.keys)]
@@ -84,26 +90,26 @@ class Binding:
         distances, ef = self._distances(field := self.field(clause.field, VECTOR), clause.vector), None
         if (
             distances.options.is_approximate
-            and self._value(attributes.get(b"hybrid_policy", b"")).lower() != b"adhoc_bf"
+            and self.value(attributes.get(b"hybrid_policy", b"")).lower() != b"adhoc_bf"
         ):
             word = (dict(distances.options.tuning) | attributes).get(b"ef_runtime")
-            ef = DEFAULT_EF if word is None else int(min(max(self._number(word), 0), 1e9))
+            ef = DEFAULT_EF if word is None else int(min(max(self.number(word), 0), 1e9))
         return BoundNearest(field, distances, distance_name(field.name, attributes, self.search.parameters), ef)
 
     def _searched(self, fields: list[Field]) -> list[Field]:
         names = self.search.fields or self._fields
         return [each for each in fields if each.name in names and "NOINDEX" not in each.flags]
 
-    def _bind(self, node: Node, scope: Sequence[Field]) -> Matcher | None:
+    def _bind(self, node: Node, scope: Sequence[Field], slop: Slop = NO_SLOP) -> Matcher | None:
         """None stands for stopwords, which are left out."""
         try:
-            return self._bind_node(node, scope)
-        except _NoFieldError:
+            return self._bind_node(query.ungrouped(node), scope, slop)
+        except NoFieldError:
             if self.search.dialect > 1:
                 raise
             return AnyOf()
 
-    def _bind_node(self, node: Node, scope: Sequence[Field]) -> Matcher | None:
+    def _bind_node(self, node: Node, scope: Sequence[Field], slop: Slop) -> Matcher | None:
         match node:
             case query.Everything():
                 return Matcher()
@@ -122,43 +128,66 @@ class Binding:
                 return matchers.Not(matchers.Present((TERMS if field.kind == TEXT else VALUES, name)))
             case query.Scoped(names, child):
                 named = [self.field(each, TEXT) for each in dict.fromkeys(names)]
-                return self._bind(child, self._searched(named))
+                if not self.search.is_legacy:
+                    outer = {each.name for each in scope}
+                    named = [each for each in named if each.name in outer]
+                return self._bind(child, self._searched(named), slop)
             case query.Attributed(child, attributes):
-                return self._attributed(child, attributes, scope)
-            case query.AllOf(children) | query.AnyOf(children):
-                bound = [each for child in children if (each := self._bind(child, scope)) is not None]
+                return self._attributed(child, attributes, scope, slop)
+            case query.AllOf() | query.AnyOf():
+                bound = [each for child in query.operands_of(node) if (each := self._bind(child, scope)) is not None]
                 if len(bound) < 2:
                     return bound[0] if bound else None
-                return matchers.AllOf(bound) if isinstance(node, query.AllOf) else AnyOf(bound)
+                return self._intersection(bound, *slop) if isinstance(node, query.AllOf) else AnyOf(bound)
             case query.Not(child) | query.Optional(child):
                 inner = self._bind(child, scope)
                 return inner and (matchers.Not(inner) if isinstance(node, query.Not) else matchers.Optional([inner]))
 
+    def _intersection(self, operands: list[Matcher], slop: int, in_order: bool) -> Matcher:
+        slop, in_order = self.search.slop if slop < 0 else slop, in_order or self.search.in_order
+        if (slop < 0 and not in_order) or sum([bool(each.terms()) for each in operands]) < 2:
+            return matchers.AllOf(operands)
+        return Close(
+            operands, self._schema.text_fields(), slop if 0 <= slop < ANY_SLOP else ANY_SLOP, in_order=in_order
+        )
+
+    def slop(self, attributes: dict[bytes, bytes]) -> Slop:
+        """The values of `$slop` and `$inorder`. Raises CommandError."""
+        slop, order = self.number(attributes.get(b"slop", b"-1")), self.value(attributes.get(b"inorder", b"0")).lower()
+        if slop < -1 or not slop.is_integer() or order not in (b"true", b"1", b"false", b"0"):
+            raise CommandError("Syntax error: $slop takes a number of words, and $inorder takes true or false")
+        return int(slop), order in (b"true", b"1")
+
     def field(self, name: bytes, *kinds: str) -> Field:
         """A field, which must be of one of the kinds if any is given. Raises CommandError."""
         if (field := self._fields.get(name)) is None:
-            raise _NoFieldError(f"Unknown field `{_shown(name)}`")
+            raise NoFieldError(f"Unknown field `{_shown(name)}`")
         if kinds and field.kind not in kinds:
-            raise _NoFieldError(f"Expected a {' or '.join(kinds)} field, but `{_shown(name)}` is {field.kind}")
+            raise NoFieldError(f"Expected a {' or '.join(kinds)} field, but `{_shown(name)}` is {field.kind}")
         return field
 
-    def _value(self, text: bytes) -> bytes:
+    def value(self, text: bytes) -> bytes:
+        """A text, or the parameter that it names. Raises CommandError."""
         self.work.charge(len(value := substituted(text, self.search.parameters)) / 50)
         return value
 
-    def _literal(self, text: bytes) -> bytes:
-        return self._value(text) if text.startswith(b"$") else unescaped(text)
+    def literal(self, text: bytes) -> bytes:
+        """Like `value`, without escapes. Raises CommandError."""
+        return self.value(text) if text.startswith(b"$") else unescaped(text)
 
-    def _attributed(self, child: Node, attributes: dict[bytes, bytes], scope: Sequence[Field]) -> Matcher | None:
+    def _attributed(
+        self, child: Node, attributes: dict[bytes, bytes], scope: Sequence[Field], slop: Slop
+    ) -> Matcher | None:
         if isinstance(child, query.Range) and self.field(child.field).kind == VECTOR:
             require_attributes(attributes, (*VECTOR_ATTRIBUTES, b"weight"))
             return self._range(child, attributes)
-        require_attributes(attributes, (b"weight",))
-        outer, weight = self._weight, self._number(attributes.get(b"weight", b"1"))
+        require_attributes(attributes, (b"weight",) if self.search.is_legacy else (b"weight", b"slop", b"inorder"))
+        words, in_order = self.slop(attributes)
+        outer, weight = self._weight, self.number(attributes.get(b"weight", b"1"))
         if not (weight >= 0 and outer * weight <= MAX_WEIGHT):
             raise CommandError(f"ERR a weight, multiplied by those around it, must be from 0 to {MAX_WEIGHT:g}")
         self._weight *= weight
-        inner = self._bind(child, scope)
+        inner = self._bind(child, scope, (words if slop[0] < 0 else slop[0], in_order or slop[1]))
         self._weight = outer
         return inner and matchers.Weighted(inner, weight)
 
@@ -168,15 +197,14 @@ class Binding:
         """A function that finds the terms for a pattern, or for a word with `*`."""
         text, work = node.text, self.work
         if isinstance(node, Pattern):
-            if len(pattern := normalize(self._value(text)).replace(b"[", b"\\[")) > MAX_PATTERN_BYTES:
+            if len(pattern := normalize(self.value(text)).replace(b"[", b"\\[")) > MAX_PATTERN_BYTES:
                 raise CommandError(f"ERR a pattern may have at most {MAX_PATTERN_BYTES} bytes")
             work.charge(5 * len(pattern))
             return partial(expansions.matching, glob.matcher(pattern), 1 + len(pattern) / 16)
-        backslashes = len(text[:-1]) - len(text[:-1].rstrip(b"\\"))
-        is_open_left, is_open_right = text.startswith(b"*"), text.endswith(b"*") and backslashes % 2 == 0
+        is_open_left, part, is_open_right = affix_of(text)
         if not (is_open_left or is_open_right):
             return None
-        if not (part := normalize(self._literal(text[is_open_left : len(text) - is_open_right]))):
+        if not (part := normalize(self.literal(part))):
             raise CommandError("Syntax error: * needs a part of a word or tag")
         if not is_open_left:
             return partial(expansions.starting_with, part)
@@ -186,14 +214,14 @@ class Binding:
     def _word(self, node: Word | Pattern, scope: Sequence[Field]) -> Matcher | None:
         if isinstance(node, Word) and node.text.startswith(b"%"):
             edits = len(node.text) - len(node.text.lstrip(b"%"))
-            word = lowered(self._literal(node.text[edits:-edits]))
+            word = lowered(self.literal(node.text[edits:-edits]))
             self.work.charge(2 * len(word))
             return self._term(scope, expansions.similar_to(word, edits))
         if (expand := self._maybe_expansion(node, lowered)) is not None:
             return self._term(scope, expand)
-        if not (word := lowered(self._literal(node.text))):
+        if not (word := lowered(self.literal(node.text))):
             return self._empty(scope)
-        if word in self._stopwords:
+        if word in self.stopwords:
             return None
         stem = stem_of(word, self.search.language or self._schema.language)
         stemmed = partial(expansions.variants_of, word, stem, self._schema.language)
@@ -208,7 +236,7 @@ class Binding:
     def _phrase(self, text: bytes, scope: Sequence[Field]) -> Matcher | None:
         if not text:
             return self._empty(scope)
-        words = [each for each in words_of(text) if each not in self._stopwords]
+        words = [each for each in words_of(text) if each not in self.stopwords]
         terms = [self._term(scope, _only(each)) for each in dict.fromkeys(words)]
         return matchers.Phrase(terms, words, scope) if len(words) > 1 else terms[0] if terms else None
 
@@ -223,7 +251,7 @@ class Binding:
         for each in choices:
             if not isinstance(each, Phrase) and (expand := self._maybe_expansion(each, normalize)):
                 found.append((field, expand))
-            elif tag := unescaped(each.text) if isinstance(each, Phrase) else self._literal(each.text):
+            elif tag := unescaped(each.text) if isinstance(each, Phrase) else self.literal(each.text):
                 tags.append(normalize(tag))
             else:
                 self._empty([field])
@@ -236,17 +264,18 @@ class Binding:
 
     # Ranges.
 
-    def _number(self, word: bytes) -> float:
+    def number(self, word: bytes) -> float:
+        """Like `value`, for a number. Raises CommandError."""
         sign = word[:1] if word[:2] in (b"-$", b"+$") else b""
-        if (number := maybe_number(self._value(word[len(sign) :]))) is None:
+        if (number := maybe_number(self.value(word[len(sign) :]))) is None:
             raise CommandError(f"Syntax error: expected a number, but found `{_shown(word)}`")
         return -number if sign == b"-" else number
 
     def _bound(self, word: bytes, inward: float) -> float:
-        word = self._value(word)
+        word = self.value(word)
         if not word.startswith(b"("):
-            return self._number(word)
-        return math.nan if (number := self._number(word[1:])) == inward else math.nextafter(number, inward)
+            return self.number(word)
+        return math.nan if (number := self.number(word[1:])) == inward else math.nextafter(number, inward)
 
     def _range(self, node: query.Range, attributes: dict[bytes, bytes]) -> Matcher:
         field, words = self.field(node.field, NUMERIC, GEO, VECTOR), node.words
@@ -257,7 +286,7 @@ class Binding:
             low, high = self._bound(words[0], math.inf), self._bound(words[-1], -math.inf)
             matcher = matchers.Between(field, low, high) if low <= high else AnyOf()
         elif field.vector is not None and len(words) == 3 and words[0].lower() == b"vector_range":
-            if (radius := self._number(words[1])) < 0 and field.vector.metric != "IP":
+            if (radius := self.number(words[1])) < 0 and field.vector.metric != "IP":
                 raise CommandError("ERR the radius of a vector range must not be negative")
             matcher = WithinDistance(field, self._distances(field, words[2]), radius)
             if b"yield_distance_as" in attributes:
@@ -267,8 +296,8 @@ class Binding:
         return AnyOf() if "NOINDEX" in field.flags else matcher
 
     def _circle(self, field: Field, words: list[bytes]) -> Matcher:
-        center = maybe_point(b"%b,%b" % (self._value(words[0]), self._value(words[1])))
-        radius, meters = self._number(words[2]), METERS.get(self._value(words[3]).lower())
+        center = maybe_point(b"%b,%b" % (self.value(words[0]), self.value(words[1])))
+        radius, meters = self.number(words[2]), METERS.get(self.value(words[3]).lower())
         if center is None or meters is None or not 0 <= radius < math.inf:
             raise CommandError(
                 "Syntax error: a circle is a valid longitude and latitude, a radius, and m, km, mi or ft"
@@ -277,7 +306,7 @@ class Binding:
 
     def _distances(self, field: Field, word: bytes) -> Distances:
         assert field.vector is not None
-        if not word.startswith(b"$") or (vector := maybe_vector(field.vector, self._value(word))) is None:
+        if not word.startswith(b"$") or (vector := maybe_vector(field.vector, self.value(word))) is None:
             size = f"{field.vector.dimensions} finite numbers of the type {field.vector.element_type}"
             raise CommandError(f"Error parsing vector similarity query: expected a parameter with {size}")
         return Distances(field.vector, vector)

@@ -11,6 +11,7 @@ from redraft.errors import CommandError
 from redraft.resp.budget import TOO_LARGE
 from redraft.search import neighbours
 from redraft.search.binding import Binding
+from redraft.search.excerpts import Excerpter
 from redraft.search.index import old_values
 from redraft.search.index.columns import Array
 from redraft.search.index.layouts import SCORE, TERMS, VALUES
@@ -54,6 +55,7 @@ class Execution:
         self._merge = Merge([], None, 0)
         self._pending: deque[Row] = deque()
         self._loader: Loader | None = None
+        self._excerpter: Excerpter | None = None
         self._releases_keys = self._is_closed = False
 
     @property
@@ -87,6 +89,8 @@ class Execution:
         return (yield from limited(self._answer(request), request.max_work))
 
     def _answer(self, request: Request) -> Steps[Answer]:
+        if not isinstance(request, More):
+            self._excerpter = None
         match request:
             case Count():
                 return Answer(statistics=(yield from self._count(request.search)))
@@ -95,6 +99,10 @@ class Execution:
             case Fetch():
                 self._merge, self._pending = Merge([], None, 0), deque(map(Row, request.keys))
                 self._loader, self._releases_keys = Loader(self._snapshot, request.load), False
+                if (excerpts := request.excerpts) is not None:
+                    self._excerpter = Excerpter(self._snapshot, excerpts, request.load)
+                    binding = yield from self._bind(excerpts.search)
+                    yield from self._excerpter.find_words(binding.matcher, request.keys)
                 return (yield from self._next_rows())
             case TagValues():
                 self._merge = yield from tag_rows(self._snapshot, request.field)
@@ -143,7 +151,7 @@ class Execution:
         is_in_key_order &= not request.is_scored or self._schema.score_field is None
         self._releases_keys = request.is_last and is_in_key_order
         scorer = (
-            None if request.statistics is None else Scorer(self._schema, request.scorer, request.statistics, matcher)
+            None if request.statistics is None else Scorer(self._schema, request.scorer, request.statistics, binding)
         )
         search, sources = (yield from self._search_nearest(binding, request.rows, matches)), list[RowSource]()
         for table, mask in matches:
@@ -232,6 +240,8 @@ class Execution:
             rows.append(row := pending.popleft())
             if loader is not None and row.partials is None and loader.needs_document(row):
                 yield loader.from_document(row, max_bytes)
+            if self._excerpter is not None:
+                yield from self._excerpter.rewrite(row, max_bytes)
             if (size := size + row_bytes(row)) > max_bytes:
                 raise CommandError(TOO_LARGE)
             if not len(rows) % 32:

@@ -172,6 +172,8 @@ class Term(HasTerm):
 class AllOf(Matcher):
     """An intersection."""
 
+    is_ordered = False
+
     def __init__(self, children: Sequence[Matcher]) -> None:
         self.children, self._ordered = children, sorted(children, key=attrgetter("cost"))
         self.cost = self._ordered[-1].cost
@@ -192,6 +194,8 @@ class AllOf(Matcher):
 
 class Phrase(AllOf):
     """Consecutive words in one field."""
+
+    is_ordered = True
 
     def __init__(self, terms: Sequence[Term], words: list[bytes], fields: Sequence[Field]) -> None:
         super().__init__(terms)

@@ -27,6 +27,11 @@ class Search(msgspec.Struct, frozen=True, array_like=True):
     keys: list[bytes] | None = None
     ranges: list[tuple[bytes, list[bytes]]] = []
     """Further conditions, each as in `query.Range`."""
+    is_legacy: bool = True
+    """Whether it must be matched and scored as before feature level 34, to agree with the shards of older nodes."""
+    slop: int = -1
+    """Negative for no limit."""
+    in_order: bool = False
 
 
 class Statistics(msgspec.Struct, frozen=True, array_like=True):
@@ -53,6 +58,23 @@ class Load(msgspec.Struct, frozen=True, array_like=True):
     """Those of the fields that must be in the schema, or be a distance."""
     operands: list[bytes] = []
     """The names of the fields that an aggregation calculates with."""
+
+
+class Summary(msgspec.Struct, frozen=True, array_like=True):
+    """The options of SUMMARIZE."""
+
+    fragments: int
+    words: int
+    separator: bytes
+
+
+class Excerpts(msgspec.Struct, frozen=True, array_like=True):
+    """HIGHLIGHT and SUMMARIZE. Their options are by field, with None for all others."""
+
+    search: Search
+    statistics: Statistics | None
+    tags: dict[bytes | None, tuple[bytes, bytes]]
+    summaries: dict[bytes | None, Summary]
 
 
 class Grouping(msgspec.Struct, frozen=True, array_like=True):
@@ -115,6 +137,7 @@ class Fetch(_Request, frozen=True, tag=6):
 
     keys: list[bytes]
     load: Load
+    excerpts: Excerpts | None = None
 
 
 class Open(_Request, frozen=True, tag=7):

@@ -84,6 +84,21 @@ Node: TypeAlias = (
 )
 
 
+def ungrouped(node: Node) -> Node:
+    """A node without the parentheses around it."""
+    while isinstance(node, AllOf) and len(node.children) == 1:
+        node = node.children[0]
+    return node
+
+
+def operands_of(node: AllOf | AnyOf) -> list[Node]:
+    """The children. As in RediSearch, `(a b) c` has three, which matters for their distances."""
+    children = [*map(ungrouped, node.children)]
+    if children and isinstance(first := children[0], (AllOf, AnyOf)):
+        children[:1] = operands_of(first) if isinstance(first, AllOf) == isinstance(node, AllOf) else [first]
+    return children
+
+
 class Nearest(NamedTuple):
     """`=>[KNN count @field $vector]`"""
 

@@ -2,13 +2,14 @@
 
 From dialect 2 on, `-`, `~` and `@field:` apply to the next item, and AND binds more tightly than OR. In dialect 1,
 consecutive words form one item, OR binds more tightly than AND, and `-` and `~` apply to all that follows.
+Its single quotes are punctuation.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from functools import lru_cache
+from functools import cache, lru_cache
 from itertools import takewhile
 from typing import Any
 
@@ -24,7 +25,7 @@ MAX_DEPTH = 4 * MAX_NESTING
 _NAME = f"{WORD_BYTE}++"
 _QUOTED = r'"(?>\\[\s\S]|[^"\\])*+"'
 _SINGLE_QUOTED = r"'(?>\\[\s\S]|[^'\\])*+'"
-_CHOICE = rf"\s*+(?:(?:{_QUOTED}|w?{_SINGLE_QUOTED})\s*+(?=[|}}])|(?>\\[\s\S]|[^|}}\\])*+)"
+_CHOICE = rf"\s*+(?:\*?(?:{_QUOTED}|w?{_SINGLE_QUOTED})\*?\s*+(?=[|}}])|(?>\\[\s\S]|[^|}}\\])*+)"
 _TERMINALS = {
     "KNN.9": r"=>\s*+\[[^\]]*+\]",
     "ATTRIBUTES.9": r"=>\s*+\{[^}]*+\}",
@@ -34,21 +35,18 @@ _TERMINALS = {
     "COMPARISON.6": rf"@{_NAME}\s*+(?:[=!<>]=|[<>])\s*+[-+]?\$?[\w.]++(?:(?<=[eE])[-+]\d++)?",
     "BRACES.5": rf"\{{{_CHOICE}(?>\|{_CHOICE})*+\}}",
     "BRACKETS.5": r"\[[^\]]*+\]",
-    "PHRASE.5": rf"{_QUOTED}|(?<![0-9A-Za-z_\x80-\xff]){_SINGLE_QUOTED}",
-    "WORD.4": rf"%%%\$?{_NAME}%%%|%%\$?{_NAME}%%|%\$?{_NAME}%|\*?\$?{_NAME}\*?",
     "SPACE": r"(?>[\x00-\x20!#&+,.\/<>?^`\x7f]|=(?!>))++|'",
 }
-_COMMON = (
-    """
+_ANY_QUOTED = rf"(?:{_QUOTED}|(?<![0-9A-Za-z_\x80-\xff]){_SINGLE_QUOTED})"
+_WORD = rf"%%%\$?{_NAME}%%%|%%\$?{_NAME}%%|%\$?{_NAME}%|\*?\$?{_NAME}\*?"
+_QUOTED_AFFIX = rf"\*{_ANY_QUOTED}\*?|{_ANY_QUOTED}\*"
+_COMMON = """
 start: top [KNN] [ATTRIBUTES]
 ?unit: atom | unit ATTRIBUTES -> attributed
 ?atom: "(" top ")" -> group | "*" -> everything | words | PHRASE -> phrase | PATTERN -> pattern | MISSING -> missing
     | FIELD BRACES -> tags | FIELD BRACKETS -> range | COMPARISON -> comparison
 %ignore SPACE
 """
-    # lark would turn the escapes of control characters into the characters
-    + "".join(f"{name}: /{pattern}/\n" for name, pattern in _TERMINALS.items())
-)
 _DIALECT_1 = """
 top: any_of+ -> all_of
 ?any_of: unary ("|" unary)*
@@ -190,22 +188,44 @@ class _Negations(AllOf):
     """What follows a `-` in dialect 1."""
 
 
-_PARSERS = [TextParser(_COMMON + rules, _Builder(), MAX_TOKENS) for rules in (_DIALECT_1, _DIALECT_2)]
+@cache
+def _parser(is_first_dialect: bool, is_legacy: bool) -> TextParser:
+    phrase, word = _ANY_QUOTED, _WORD
+    if not is_legacy:
+        phrase, word = (_QUOTED, word) if is_first_dialect else (rf"{phrase}(?!\*)", f"{word}|{_QUOTED_AFFIX}")
+    terminals = _TERMINALS | {"PHRASE.5": phrase, "WORD.4": word}
+    # lark would turn the escapes of control characters into the characters
+    lines = "".join(f"{name}: /{pattern}/\n" for name, pattern in terminals.items())
+    return TextParser(_COMMON + lines + (_DIALECT_1 if is_first_dialect else _DIALECT_2), _Builder(), MAX_TOKENS)
 
 
 @lru_cache(maxsize=32)
-def parse_query(text: bytes, dialect: int) -> Query:
-    """Parse a query. Raises CommandError."""
+def _parse(text: bytes, parser: TextParser) -> Query:
     try:
         if len(text) > MAX_QUERY_BYTES:
             raise TextError(f"it has more than {MAX_QUERY_BYTES} bytes")
         if (stripped := text.strip()) in (b"*", b""):
             return Query(query.Everything() if stripped else AnyOf([]), None, False)
-        return _PARSERS[dialect > 1].parse(text.decode("latin-1"))  # type: ignore[no-any-return]
+        return parser.parse(text.decode("latin-1"))  # type: ignore[no-any-return]
     except TextError as error:
         raise CommandError(
             str(error) if str(error).startswith("Syntax") else f"ERR the query is too complex: {error}"
         ) from None
+
+
+def parse_query(text: bytes, dialect: int, *, is_legacy: bool = False) -> Query:
+    """Parse a query; see `Search.is_legacy`. Raises CommandError."""
+    return _parse(text, _parser(dialect == 1, is_legacy))
+
+
+def affix_of(text: bytes) -> tuple[bool, bytes, bool]:
+    """Whether a word begins with `*`, its text without those and without quotes, and whether it ends with `*`."""
+    backslashes = len(text[:-1]) - len(text[:-1].rstrip(b"\\"))
+    is_open_left, is_open_right = text.startswith(b"*"), text.endswith(b"*") and backslashes % 2 == 0
+    part = text[is_open_left : len(text) - is_open_right]
+    if not part.startswith(b"w") and _WHOLE_QUOTED(part):
+        part = b"\\" * part.startswith(b"$", 1) + part[1:-1]  # it is not a parameter
+    return is_open_left, part, is_open_right
 
 
 def substituted(text: bytes, parameters: Mapping[bytes, bytes]) -> bytes:

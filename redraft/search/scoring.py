@@ -1,4 +1,4 @@
-"""Scores documents by the words of a query, with the formulas of RediSearch but without its penalty for distant words.
+"""Scores documents by the words of a query, with the formulas of RediSearch.
 
 A score is a sum in the order of the query, of terms that depend only on the document and the `Statistics`.
 """
@@ -11,22 +11,29 @@ from collections import Counter
 import numpy
 
 from redraft.common import portable_math
+from redraft.search.binding import Binding
 from redraft.search.index.columns import Array
 from redraft.search.index.layouts import EMPTY, GAP, SCORE, TERMS
 from redraft.search.index.segments import Table
-from redraft.search.matchers import Matcher
 from redraft.search.messages import Statistics
+from redraft.search.proximity import penalties
 from redraft.search.schema import Schema
 from redraft.search.work import Steps
 
 K1, B = 1.2, 0.75
 
 
+def rounded_idf(statistics: Statistics, number: int) -> float:
+    """The inverse document frequency of a query's word, with the logarithm to base 2 rounded down."""
+    return float(math.frexp(1 + statistics.documents / (statistics.frequencies[number] or 1))[1] - 1)
+
+
 class Scorer:
     """Scores the matches of one query."""
 
-    def __init__(self, schema: Schema, name: str, statistics: Statistics, matcher: Matcher) -> None:
-        self._schema, self._name, self._statistics, self._matcher = schema, name, statistics, matcher
+    def __init__(self, schema: Schema, name: str, statistics: Statistics, binding: Binding) -> None:
+        self._schema, self._name, self._statistics, self._matcher = schema, name, statistics, binding.matcher
+        self._has_penalty = name != "BM25STD" and not binding.search.is_legacy
         self._fields = schema.text_fields()
         lengths = [field.weight * each for field, each in zip(self._fields, statistics.lengths, strict=True)]
         self._average = math.fsum(lengths) / (statistics.documents or 1) or 1  # `sum` rounds differently from 3.12 on
@@ -46,6 +53,8 @@ class Scorer:
             own = table.columns[SCORE].values[positions] if SCORE in table.columns else self._schema.score
             scores[positions] += weight * self._idf(term.number) * own * parts
             yield 15 + len(positions) / 100
+        if self._has_penalty:
+            scores /= yield from penalties(table, self._fields, self._matcher, matches, self._statistics.frequencies)
         return scores
 
     def _idf(self, number: int) -> float:
@@ -53,8 +62,8 @@ class Scorer:
             total, with_term = self._statistics.documents, self._statistics.frequencies[number] or 1
             if self._name == "BM25STD":
                 self._idfs[number] = portable_math.log(1 + (total - with_term + 0.5) / (with_term + 0.5))
-            else:  # the logarithm to base 2, rounded down
-                self._idfs[number] = float(math.frexp(1 + total / with_term)[1] - 1)
+            else:
+                self._idfs[number] = rounded_idf(self._statistics, number)
         return self._idfs[number]
 
     def _norms(self, table: Table, matches: Array) -> Steps[Array]:

@@ -156,6 +156,7 @@ _JSON = """JSON.SET array $.n {i} | JSON.SET object $.new{i} 1 | JSON.MSET array
 _SEARCH = """FT.SEARCH index w7 | FT.SEARCH index @tag:{{t7}} | FT.SEARCH index '@number:[7 9]' SORTBY number
     | FT.SEARCH index 'all w7' | FT.AGGREGATE index w7 LOAD 1 @number | HSET doc:7 number 7.{i} ; FT.SEARCH index w7
     | FT.ALIASADD a{i} index | FT.ALIASUPDATE a index | [FT.ALIASUPDATE a index] ; FT.ALIASDEL a
+    | FT.EXPLAIN index w7 | FT.EXPLAINCLI index w7
     | FT._LIST | FT.INFO index | FT.AGGREGATE index * LOAD 1 @tag WITHCURSOR COUNT 2 ; FT.CURSOR READ index {cursor}
     | FT.AGGREGATE index * LOAD 1 @tag WITHCURSOR COUNT 2 ; FT.CURSOR DEL index {cursor}"""
 _SCRIPTS = """EVAL {script} 1 hash | EVAL_RO {script} 1 hash | EVALSHA {sha} 1 hash | EVALSHA_RO {sha} 1 hash

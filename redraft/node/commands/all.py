@@ -41,6 +41,6 @@ from redraft.node.commands import (
     transactions,
     wait,
 )
-from redraft.node.routing.search import aggregate, aliases, definitions, hybrid, index_info, search, tag_values
+from redraft.node.routing.search import aggregate, aliases, definitions, explain, hybrid, index_info, search, tag_values
 
 __all__ = ["TABLE"]

@@ -79,7 +79,8 @@ def _parameters(words: list[bytes], state: object) -> dict[bytes, bytes]:
 language = one_of("language", *LANGUAGES.split())
 result_count = bounded(0, f"ERR a limit must be a number from 0 to {MAX_RESULTS}", high=MAX_RESULTS)
 QUERY_OPTIONS = (
-    Option(b"verbatim nostopwords"),
+    Option(b"verbatim nostopwords inorder"),
+    Option(b"slop", bounded(-1, "ERR SLOP takes a number of words")),
     Option(b"params", read=listed("PARAMS", 20_000), finish=_parameters, once=True),
     Option(b"dialect", bounded(1, "ERR DIALECT takes a number from 1 to 4", high=4)),
     Option(b"timeout", bounded(0, "ERR TIMEOUT takes a number of milliseconds")),
@@ -94,6 +95,7 @@ def search_of(text: bytes, options: Found) -> Search:
         text, options.get(b"dialect", 1), options.get(b"params", {}), b"verbatim" in options,
         b"nostopwords" in options, options.get(b"language", ""), options.get(b"infields"), options.get(b"inkeys"),
         [(field, words) for field, *words in options.get(b"ranges", ())],
+        slop=options.get(b"slop", -1), in_order=b"inorder" in options,
     )  # fmt: skip
 
 

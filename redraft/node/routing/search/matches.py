@@ -8,6 +8,8 @@ from msgspec import structs
 
 from redraft.commands import errors
 from redraft.commands.grammar import Found
+from redraft.errors import CommandError
+from redraft.levels import SEARCH_SNAPSHOTS
 from redraft.node.routing.search.arguments import SCORERS, max_work, result_count
 from redraft.node.routing.search.reading import Plan, Reading
 from redraft.search.messages import Answer, Count, Load, More, Rank, Row, Search, Statistics
@@ -26,6 +28,24 @@ def plan_of(index: bytes, options: Found, load: Load) -> Plan:
     return Plan(
         index, f"No such index {errors.printable(index, 128)}", load, max_work(options), b"withcursor" in options
     )
+
+
+def require_level(level: int, options: str) -> None:
+    """Raise CommandError while there may be nodes that would ignore some options."""
+    if level < SEARCH_SNAPSHOTS:
+        raise CommandError(f"ERR {options} need feature level {SEARCH_SNAPSHOTS}: finish upgrading the cluster")
+
+
+def at_level(search: Search, reading: Reading) -> Search:
+    """A query as all nodes understand it. Raises CommandError."""
+    if search.slop >= 0 or search.in_order:
+        require_level(reading.level, "SLOP and INORDER")
+    return structs.replace(search, is_legacy=reading.level < SEARCH_SNAPSHOTS)
+
+
+def statistics_of(reading: Reading, search: Search) -> Steps[Statistics]:
+    """Those of all shards."""
+    return _sum([each.statistics for each in (yield from reading.ask(Count(reading.index, reading.max_work, search)))])
 
 
 def rank_request(reading: Reading, search: Search, options: Found, rows: int, **others: Any) -> Rank:
@@ -52,15 +72,13 @@ class ShardRows:
 
 def find_matches(reading: Reading, request: Rank, *, needs_scores: bool) -> Steps[Matches]:
     """The first matches: ordered by `sort_by`, or else by distance, or else by score if it `needs_scores`."""
-    search, rows, statistics = request.search, request.rows, None
+    search, rows, statistics = at_level(request.search, reading), request.rows, None
     query, order = parse_query(search.text, search.dialect), row_order(request.sort_by, request.descending)
     if needs_scores and query.has_words and request.scorer != "DOCSCORE":
-        statistics = _sum(
-            [each.statistics for each in (yield from reading.ask(Count(request.index, request.max_work, search)))]
-        )
+        statistics = yield from statistics_of(reading, search)
     wanted = rows if (nearest := query.nearest) is None else result_count(substituted(nearest.size, search.parameters))
     answers = yield from reading.ask(
-        structs.replace(request, rows=wanted, statistics=statistics, is_scored=needs_scores)
+        structs.replace(request, search=search, rows=wanted, statistics=statistics, is_scored=needs_scores)
     )
     sources: list[RowSource] = [
         ShardRows(reading, *each).take for each in zip(reading.shard_indexes, answers, strict=True)

@@ -50,6 +50,7 @@ class Reading:
         self.index, self.max_work, self.search = plan.index_name, max_work, search
         self.session, self.shard_indexes = shards.calls.session, [*shards.calls.all_shards()]
         self._clock, self._started_ns = shards.calls.node.clock, shards.calls.node.clock.monotonic_ns()
+        self.level = shards.level
         self._cursors, self._seed = shards.calls.node.searches.cursors, shards.calls.next_seed()
 
     @property

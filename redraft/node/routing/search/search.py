@@ -6,10 +6,12 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
+from redraft.commands import errors
 from redraft.commands.command import Reply
-from redraft.commands.grammar import Found, Grammar, Option
+from redraft.commands.grammar import Found, Grammar, Option, bounded
 from redraft.errors import CommandError
 from redraft.node.routing.search.arguments import (
+    MAX_LISTED,
     MAX_RESULTS,
     QUERY_OPTIONS,
     listed,
@@ -18,12 +20,20 @@ from redraft.node.routing.search.arguments import (
     result_count,
     search_of,
 )
-from redraft.node.routing.search.matches import ShardRows, find_matches, plan_of, rank_request
+from redraft.node.routing.search.matches import (
+    ShardRows,
+    at_level,
+    find_matches,
+    plan_of,
+    rank_request,
+    require_level,
+    statistics_of,
+)
 from redraft.node.routing.search.reading import Reading, read
 from redraft.node.routing.search.results import Results, attributes
 from redraft.node.routing.search.shards import Shards, coordinated, reading_locks, search_command
 from redraft.search.documents import Cell
-from redraft.search.messages import Fetch, Load, Row, Search
+from redraft.search.messages import Excerpts, Fetch, Load, Row, Search, Summary
 from redraft.search.needs import needs_of
 from redraft.search.ordering import collect
 from redraft.search.query_syntax import parse_query
@@ -38,8 +48,18 @@ def _sort_order(argv: list[bytes], at: int, state: object) -> tuple[tuple[bytes,
     return (argv[at].removeprefix(b"@"), order == b"desc"), at + 1 + (order in (b"asc", b"desc"))
 
 
-_OPTIONS = Grammar(
+_FIELDS = Option(b"fields", read=listed("FIELDS"))
+_HIGHLIGHT = Grammar(_FIELDS, Option(b"tags", bytes, bytes, missing="ERR TAGS takes an opening and a closing tag"))
+_SUMMARIZE = Grammar(
+    _FIELDS,
+    Option(b"frags", bounded(0, f"ERR FRAGS takes a number from 0 to {MAX_LISTED}", high=MAX_LISTED)),
+    Option(b"len", bounded(0, "ERR LEN takes a number of words")),
+    Option(b"separator", bytes),
+)
+SEARCH_OPTIONS = Grammar(
     *QUERY_OPTIONS,
+    Option(b"highlight", read=_HIGHLIGHT.parse_prefix, needs=0, repeats=True),
+    Option(b"summarize", read=_SUMMARIZE.parse_prefix, needs=0, repeats=True),
     Option(b"nocontent withscores withsortkeys withcount"),
     Option(b"limit", result_count, result_count),
     Option(b"sortby", read=_sort_order, once=True),
@@ -57,12 +77,14 @@ _OPTIONS = Grammar(
     syntax="index:string query [NOCONTENT] [VERBATIM] [NOSTOPWORDS] [WITHSCORES] [WITHSORTKEYS] "
     "[FILTER field min max]... [GEOFILTER field longitude latitude radius unit]... "
     "[INKEYS count name...] [INFIELDS count field...] [RETURN count {identifier [AS name]}...] [LANGUAGE language] "
+    "[SUMMARIZE [FIELDS count field...] [FRAGS count] [LEN words:integer] [SEPARATOR separator]] "
+    "[HIGHLIGHT [FIELDS count field...] [TAGS open close]] [SLOP slop:integer] [INORDER] "
     "[SCORER scorer] [SORTBY field [ASC|DESC] [WITHCOUNT]] [LIMIT offset count] [TIMEOUT milliseconds] "
     "[PARAMS count {name value}...] [DIALECT version]",
 )  # fmt: skip
 @coordinated
 def search(shards: Shards, argv: list[bytes]) -> Reply:
-    options = parse_options(_OPTIONS, argv, 3)
+    options = parse_options(SEARCH_OPTIONS, argv, 3)
     (offset, count), query = options.get(b"limit", (0, 10)), search_of(argv[2], options)
     if offset + count > MAX_RESULTS:
         raise CommandError(f"ERR the offset and count of LIMIT may add up to at most {MAX_RESULTS}")
@@ -88,20 +110,43 @@ def _search(
     rows = (yield from collect(matches.take, reading.search.state))[offset:]
     is_sorted_json = reading.schema.is_json and sort_by is not None
     load = Load(returned or [(sort_by, sort_by)] * is_sorted_json, returned is None, query.dialect > 2)
+    excerpts = yield from _maybe_excerpts(query, options, reading)
     results = Results(reading.protocol, reading.search.state.limit_bytes)
     for batch in batches(rows, FETCHED_ROWS if reading.streams else MAX_RESULTS):
         needs_documents = returned is None or any(name not in batch[0].distances for name, _ in returned)
-        fields = (yield from fetch(reading, batch, load)) if needs_documents else {}
+        fields = (yield from fetch(reading, batch, load, excerpts)) if needs_documents else {}
         for row in batch:
             yield results.add(_parts(row, fields.pop(row.key, {}), returned, options))
     return results.reply(matches.total)
 
 
-def fetch(reading: Reading, rows: Sequence[Row], load: Load) -> Steps[dict[bytes, dict[bytes, Cell]]]:
+def _maybe_excerpts(query: Search, options: Found, reading: Reading) -> Steps[Excerpts | None]:
+    if b"highlight" not in options and b"summarize" not in options:
+        return None
+    require_level(reading.level, "HIGHLIGHT and SUMMARIZE")
+    if reading.schema.is_json:
+        raise CommandError("HIGHLIGHT/SUMMARIZE is not supported with JSON indexes")
+    query, tags, summaries = at_level(query, reading), dict[Any, Any](), dict[Any, Summary]()
+    for each in options.get(b"highlight", ()):
+        tags |= dict.fromkeys(each.get(b"fields") or [None], each.get(b"tags", (b"<b>", b"</b>")))
+    for each in options.get(b"summarize", ()):
+        summary = Summary(each.get(b"frags", 3), each.get(b"len", 20), each.get(b"separator", b"... "))
+        summaries |= dict.fromkeys(each.get(b"fields") or [None], summary)
+    known = {None, *[each.name for each in reading.schema.fields]}
+    known |= {name for fields in options.get(b"return", ()) for _, name in fields}
+    for name in (*tags, *summaries):
+        if name not in known:
+            raise CommandError(f"Property `{errors.printable(name, 64)}` is not in schema")
+    return Excerpts(query, (yield from statistics_of(reading, query)) if summaries else None, tags, summaries)
+
+
+def fetch(
+    reading: Reading, rows: Sequence[Row], load: Load, excerpts: Excerpts | None = None
+) -> Steps[dict[bytes, dict[bytes, Cell]]]:
     """The fields of some rows, by key."""
     requests, found = dict[int, Fetch](), dict[bytes, dict[bytes, Cell]]()
     for row in rows:
-        requests.setdefault(row.shard, Fetch(reading.index, reading.max_work, [], load)).keys.append(row.key)
+        requests.setdefault(row.shard, Fetch(reading.index, reading.max_work, [], load, excerpts)).keys.append(row.key)
     size = State(reading.search.state.limit_bytes)
     for shard, answer in zip(requests, (yield from reading.ask_each(requests)), strict=True):
         found |= {row.key: row.fields for row in (yield from collect(ShardRows(reading, shard, answer).take, size))}

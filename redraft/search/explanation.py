@@ -1,0 +1,181 @@
+"""Shows how a query was understood, in the format of RediSearch's FT.EXPLAIN."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
+
+from redraft.errors import CommandError
+from redraft.resp.budget import TOO_LARGE
+from redraft.search import query
+from redraft.search.binding import Binding, NoFieldError
+from redraft.search.messages import Search
+from redraft.search.query import Node, Pattern, Phrase, Word
+from redraft.search.query_syntax import affix_of, distance_name
+from redraft.search.schema import GEO, NUMERIC, TAG, VECTOR, Field, Schema
+from redraft.search.unicode import lowered
+from redraft.search.words import stem_of, unescaped, words_of
+from redraft.search.work import Steps
+
+_AFFIXES = {(False, True): b"PREFIX{%b*}", (True, False): b"SUFFIX{*%b}", (True, True): b"INFIX{*%b*}"}
+
+
+class _Item(NamedTuple):
+    head: bytes
+    children: Sequence[_Item] = ()
+    tail: bytes = b""
+    is_word: bool = False
+
+    def lines(self, indent: bytes = b"") -> Iterator[bytes]:
+        yield indent + self.head + (b"{" if self.children else self.tail)
+        for child in self.children:
+            yield from child.lines(indent + b"  ")
+        if self.children:
+            yield indent + b"}" + self.tail
+
+
+_EMPTY, _EVERYTHING = _Item(b"<empty>"), _Item(b"<WILDCARD>")
+
+
+def explanation(schema: Schema, search: Search, max_bytes: int) -> Steps[list[bytes]]:
+    """The lines for a query. Raises CommandError for one that a search would refuse."""
+    binding, lines = Binding(schema, search), []
+    yield binding.work.done
+    for line in (yield from _Explainer(schema, binding).root()).lines():
+        if (max_bytes := max_bytes - len(line)) < 0:
+            raise CommandError(TOO_LARGE)
+        lines.append(line)
+        yield 2 + len(line) / 50
+    return lines
+
+
+def _label(scope: list[Field] | None) -> bytes:
+    return b"" if scope is None else b"@%b:" % (b"|".join([each.name for each in scope]) or b"NULL")
+
+
+def _word(label: bytes, word: bytes) -> _Item:
+    return _Item(label + (word or b'""'), is_word=True)
+
+
+class _Explainer:
+    def __init__(self, schema: Schema, binding: Binding) -> None:
+        self._schema, self._binding, self._search = schema, binding, binding.search
+
+    def root(self) -> Steps[_Item]:
+        search, parsed = self._search, self._binding.parsed
+        node = query.AllOf([parsed.filter, *[query.Range(*each) for each in search.ranges]])
+        item = (yield from self._item(query.Scoped(search.fields, node) if search.fields else node, None)) or _EMPTY
+        if (nearest := parsed.nearest) is None:
+            return item
+        name = distance_name(nearest.field, nearest.attributes, search.parameters)
+        text = b"{K=%b nearest vectors to %b}" % (
+            self._binding.value(nearest.size),
+            self._vector(nearest.vector, nearest.field, nearest.attributes, name, bytes.upper),
+        )
+        return _Item(b"VECTOR " + text) if item == _EVERYTHING else _Item(b"VECTOR ", [item], b" => " + text)
+
+    def _item(self, node: Node, scope: list[Field] | None) -> Steps[_Item | None]:
+        """None stands for stopwords."""
+        yield 10 + len(scope or ())
+        match node:
+            case query.Scoped(names, child):
+                fields = self._schema.text_fields() if scope is None else scope
+                return (yield from self._item(child, [each for each in fields if each.name in names]))
+            case query.Attributed(child, attributes):
+                is_range = isinstance(child, query.Range)
+                item = self._leaf(child, scope, attributes) if is_range else (yield from self._item(child, scope))
+                return item and self._attributed(item, attributes)
+            case query.AllOf() | query.AnyOf():
+                items = []
+                for child in query.operands_of(node):
+                    items += [item] if (item := (yield from self._item(child, scope))) else []
+                if len(items) < 2:
+                    return items[0] if items else None
+                return _Item(_label(scope) + (b"INTERSECT " if isinstance(node, query.AllOf) else b"UNION "), items)
+            case query.Not(child) | query.Optional(child):
+                item, name = (yield from self._item(child, scope)), type(node).__name__.upper().encode()
+                if item and name == b"NOT" and item.head == _label(scope) + name and not item.tail:
+                    return item.children[0]
+                return item and _Item(_label(scope) + name, [item])
+        return self._leaf(node, scope, {})
+
+    def _leaf(self, node: Node, scope: list[Field] | None, attributes: dict[bytes, bytes]) -> _Item | None:
+        label = _label(scope)
+        try:
+            match node:
+                case Word() | Pattern():
+                    return self._text(node, scope)
+                case Phrase(text):
+                    words = [each for each in words_of(text) if each not in self._binding.stopwords] if text else [b""]
+                    items = [_word(label, each) for each in words]
+                    is_exact = text and len(items) > (self._search.dialect == 1)
+                    return _Item(label + b"EXACT ", items) if is_exact else items[0] if items else None
+                case query.Tags(name, choices):
+                    return _Item(b"TAG:@%b " % self._binding.field(name, TAG).name, [*map(self._tag, choices)])
+                case query.Range():
+                    return _Item(self._range(node, attributes))
+                case query.Missing(name):
+                    return _Item(b"ISMISSING{%b}" % name)
+        except NoFieldError:
+            return _EMPTY
+        return _EVERYTHING
+
+    def _attributed(self, item: _Item, attributes: dict[bytes, bytes]) -> _Item:
+        weight, (slop, in_order) = self._binding.number(attributes.get(b"weight", b"1")), self._binding.slop(attributes)
+        parts = [b"$weight: %g;" % weight] * (weight != 1)
+        if item.is_word:
+            return item._replace(tail=b" => {%b}" % parts[0]) if parts else item
+        parts += [b"$slop: %d;" % slop] * (slop >= 0)
+        parts += [b"$inorder: %b;" % (b"true" if in_order else b"false")] * (in_order or slop >= 0)
+        return item._replace(tail=b" => { %b }" % b" ".join(parts)) if parts else item
+
+    def _maybe_pattern(self, node: Word | Pattern, normalize: Callable[[bytes], bytes]) -> bytes | None:
+        if isinstance(node, Pattern):
+            return b"WILDCARD{%b}" % normalize(self._binding.value(node.text))
+        is_open_left, part, is_open_right = affix_of(node.text)
+        template = _AFFIXES.get((is_open_left, is_open_right))
+        return template and template % normalize(self._binding.literal(part))
+
+    def _tag(self, node: Word | Phrase | Pattern) -> _Item:
+        if isinstance(node, Phrase):
+            return _word(b"", unescaped(node.text))
+        return _word(b"", self._maybe_pattern(node, bytes) or self._binding.literal(node.text))
+
+    def _text(self, node: Word | Pattern, scope: list[Field] | None) -> _Item | None:
+        label = _label(scope)
+        if isinstance(node, Word) and (edits := len(node.text) - len(node.text.lstrip(b"%"))):
+            return _Item(label + b"FUZZY{%b}" % lowered(self._binding.literal(node.text[edits:-edits])))
+        if pattern := self._maybe_pattern(node, lowered):
+            return _Item(label + pattern)
+        if (word := lowered(self._binding.literal(node.text))) in self._binding.stopwords:
+            return None
+        stemmed = scope and [each for each in scope if "NOSTEM" not in each.flags]
+        if self._search.is_verbatim or stemmed == [] or not word:
+            return _word(label, word)
+        stem = stem_of(word, self._search.language or self._schema.language)
+        variants = [_word(_label(stemmed), each + b"(expanded)") for each in (b"+" + stem, stem) if each != word]
+        return _Item(label + b"UNION ", [_word(label, word), *variants])
+
+    def _range(self, node: query.Range, attributes: dict[bytes, bytes]) -> bytes:
+        (name, words), value, number = node, self._binding.value, self._binding.number
+        kind = self._binding.field(name, NUMERIC, GEO, VECTOR).kind
+        if kind == GEO:
+            longitude, latitude, radius = map(number, words[:3])
+            return b"GEO %b:{%f,%f --> %f %b}" % (name, longitude, latitude, radius, value(words[3]).lower())
+        if kind == VECTOR:
+            vector = self._vector(words[2], name, attributes, value(attributes.get(b"yield_distance_as", b"")), bytes)
+            return b"VECTOR {Vectors that are within %g distance radius from %b}" % (number(words[1]), vector)
+        low, high = (
+            (number(each.removeprefix(b"(")), b"<" if each.startswith(b"(") else b"<=")
+            for each in (value(words[0]), value(words[-1]))
+        )
+        return b"NUMERIC {%f %b @%b %b %f}" % (*low, name, *high[::-1])
+
+    def _vector(
+        self, vector: bytes, field: bytes, attributes: dict[bytes, bytes], name: bytes, cased: Callable[[bytes], bytes]
+    ) -> bytes:
+        parts = [b"`%b` in vector index associated with field @%b" % (vector, field)]
+        for key, word in attributes.items():
+            if key not in (b"yield_distance_as", b"weight"):
+                parts.append(b"%b = %b" % (cased(key), self._binding.value(word)))
+        return b", ".join(parts + [b"yields distance as `%b`" % name] * bool(name))
