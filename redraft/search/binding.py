@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import NamedTuple
+
+from msgspec import structs
 
 from redraft.common import glob
 from redraft.errors import CommandError
@@ -23,12 +26,16 @@ from redraft.search.query_syntax import affix_of, distance_name, parse_query, su
 from redraft.search.schema import GEO, NUMERIC, TAG, TEXT, VECTOR, Field, Schema
 from redraft.search.unicode import lowered
 from redraft.search.vectors import maybe_vector
-from redraft.search.words import stem_of, unescaped, words_of
+from redraft.search.words import stem_of, unescaped, unescaped_in_query, words_of
 from redraft.search.work import Work
 
 METERS = {b"m": 1.0, b"km": 1000.0, b"mi": 1609.34, b"ft": 0.3048}
 VECTOR_ATTRIBUTES = (b"yield_distance_as", b"ef_runtime", b"epsilon", b"hybrid_policy", b"batch_size")
 """All but the first only tune an approximate search."""
+MIN_STEMMED_BYTES = 4
+"""A shorter word does not get the score of its stem as well."""
+STEM_WEIGHT = 0.2
+_TAG_PARAMETERS = re.compile(rb"(?:^|(?<=[^\\] ))\$(\w++)(?= |$)")
 MAX_PATTERN_BYTES = 1024
 MAX_WEIGHT = 1e100
 """An overflow could make a score NaN, which has no order."""
@@ -74,6 +81,8 @@ class Binding:
         self.stopwords = () if search.keeps_stopwords else schema.stopword_set()
         self._weight = 1.0
         """The product of the weights around the current node."""
+        self._scores_tags = False
+        """Whether the current node is optional or has a weight. Other tags only filter."""
         self.terms: list[Term] = []
         """By `Term.number`."""
         self.distances: dict[bytes, WithinDistance] = {}
@@ -102,12 +111,16 @@ class Binding:
 
     def _bind(self, node: Node, scope: Sequence[Field], slop: Slop = NO_SLOP) -> Matcher | None:
         """None stands for stopwords, which are left out."""
+        node, outer = query.ungrouped(node), self._scores_tags
+        self._scores_tags |= query.is_for_scores(node)
         try:
-            return self._bind_node(query.ungrouped(node), scope, slop)
+            return self._bind_node(node, scope, slop)
         except NoFieldError:
             if self.search.dialect > 1:
                 raise
             return AnyOf()
+        finally:
+            self._scores_tags = outer
 
     def _bind_node(self, node: Node, scope: Sequence[Field], slop: Slop) -> Matcher | None:
         match node:
@@ -135,7 +148,11 @@ class Binding:
             case query.Attributed(child, attributes):
                 return self._attributed(child, attributes, scope, slop)
             case query.AllOf() | query.AnyOf():
-                bound = [each for child in query.operands_of(node) if (each := self._bind(child, scope)) is not None]
+                bound = [
+                    each
+                    for child in query.operands_of(node, self.search.dialect)
+                    if (each := self._bind(child, scope)) is not None
+                ]
                 if len(bound) < 2:
                     return bound[0] if bound else None
                 return self._intersection(bound, *slop) if isinstance(node, query.AllOf) else AnyOf(bound)
@@ -173,7 +190,22 @@ class Binding:
 
     def literal(self, text: bytes) -> bytes:
         """Like `value`, without escapes. Raises CommandError."""
-        return self.value(text) if text.startswith(b"$") else unescaped(text)
+        if self.search.is_legacy:
+            return self.value(text) if text.startswith(b"$") else unescaped(text)
+        return unescaped_in_query(self.value(text))
+
+    def _tag(self, node: Word | Phrase | Pattern) -> bytes:
+        """Each word of an unquoted tag may be a parameter."""
+        text, parameters = node.text, self.search.parameters
+        if isinstance(node, Phrase):
+            return unescaped(text) if self.search.is_legacy else unescaped_in_query(text)
+        if self.search.is_legacy or b" " not in text:
+            return self.literal(text)
+
+        def replace(found: re.Match[bytes]) -> bytes:
+            return self.value(found[0]) if found[1] in parameters or not found.start() else found[0]
+
+        return unescaped_in_query(_TAG_PARAMETERS.sub(replace, text))
 
     def _attributed(
         self, child: Node, attributes: dict[bytes, bytes], scope: Sequence[Field], slop: Slop
@@ -224,8 +256,23 @@ class Binding:
         if word in self.stopwords:
             return None
         stem = stem_of(word, self.search.language or self._schema.language)
+        if not (self.search.is_verbatim or self.search.is_legacy):
+            return self._forms(word, stem, scope)
         stemmed = partial(expansions.variants_of, word, stem, self._schema.language)
         return self._term(scope, _only(word), None if self.search.is_verbatim else stemmed)
+
+    def _forms(self, word: bytes, stem: bytes, scope: Sequence[Field]) -> Matcher:
+        """As in RediSearch, the word, the words derived from its stem, and the stem each have a score. A document with
+        the form that was asked for therefore tends to come first."""
+        fields = [each for each in scope if "NOSTEM" not in each.flags]
+        lighter = [
+            structs.replace(each, weight=float(math.floor(each.weight * STEM_WEIGHT)) or min(1.0, each.weight))
+            for each in fields
+        ]
+        excluded = (stem, word) if len(word) < MIN_STEMMED_BYTES else (stem,)
+        derived = partial(expansions.derived_from, stem, excluded, self._schema.language)
+        terms = [self._term(scope, _only(word)), self._term(lighter, derived)]
+        return matchers.AnyTerm(terms if stem == word else [*terms, self._term(fields, _only(stem))])
 
     def _term(self, scope: Sequence[Field], plain: Expansion, stemmed: Expansion | None = None) -> Term:
         self.work.charge(5 + len(scope))
@@ -251,16 +298,17 @@ class Binding:
         for each in choices:
             if not isinstance(each, Phrase) and (expand := self._maybe_expansion(each, normalize)):
                 found.append((field, expand))
-            elif tag := unescaped(each.text) if isinstance(each, Phrase) else self.literal(each.text):
+            elif tag := self._tag(each):
                 tags.append(normalize(tag))
             else:
                 self._empty([field])
                 tags.append(b"")
-        return (
-            AnyOf()
-            if "NOINDEX" in field.flags
-            else HasTerm([*found, (field, partial(expansions.equal_to, [*dict.fromkeys(tags)]))])
-        )
+        if "NOINDEX" in field.flags:
+            return AnyOf()
+        if self._scores_tags and not self.search.is_legacy:
+            alternatives = [*[expand for _, expand in found], *map(_only, dict.fromkeys(tags))]
+            return matchers.AnyTerm([self._term([field], each) for each in alternatives])
+        return HasTerm([*found, (field, partial(expansions.equal_to, [*dict.fromkeys(tags)]))])
 
     # Ranges.
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
-from operator import attrgetter
 from typing import TypeAlias
 
 import numpy
@@ -16,6 +15,7 @@ from redraft.search.index.snapshot import Snapshot
 from redraft.search.matchers import Keys, Matcher
 from redraft.search.messages import Excerpts, Load, Row, Summary
 from redraft.search.ordering import sorted_in_steps
+from redraft.search.schema import TEXT
 from redraft.search.scoring import rounded_idf
 from redraft.search.unicode import lowered
 from redraft.search.words import WORD_BYTE, unescaped
@@ -66,8 +66,8 @@ class Excerpter:
                 continue
             for term, documents, _ in (yield from matcher.scored(table, matches, 1.0)):
                 score, positions = rounded_idf(statistics, term.number) if statistics else 1.0, documents.nonzero()[0]
-                for _, column, codes in (yield from term.codes(table)):
-                    for rows, owners in column.rows_of(positions):
+                for searched, column, codes in (yield from term.codes(table)):
+                    for rows, owners in column.rows_of(positions) if searched.kind == TEXT else ():
                         found = numpy.isin(column.values[rows], codes).nonzero()[0]
                         yield 40 + (len(rows) + len(codes)) / 100
                         for at in found:
@@ -132,8 +132,10 @@ def _summary(text: bytes, fragments: Sequence[_Fragment], summary: Summary, max_
     for at, each in enumerate(fragments):
         ranks.append((-sum(each.scores.values()), at))
         yield 1
-    best = [fragments[at] for _, at in (yield from sorted_in_steps(ranks))[: summary.fragments]]
-    best.sort(key=attrgetter("start"))
+    worst, best = (yield from sorted_in_steps([*ranks]))[min(summary.fragments, len(ranks)) - 1], []
+    for rank, each in zip(ranks, fragments, strict=True):
+        best += [each] if summary.fragments and rank <= worst else []
+        yield 1
     for at, each in enumerate(best):
         before = after = b""
         if summary.words > each.other_words:

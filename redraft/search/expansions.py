@@ -36,6 +36,13 @@ def variants_of(word: bytes, stem: bytes, language: str, column: Column) -> Step
     return numpy.array([*codes], numpy.intp)
 
 
+def derived_from(stem: bytes, excluded: Sequence[bytes], language: str, column: Column) -> Steps[Array]:
+    """The terms that have a stem in the index's language, except for some."""
+    codes = [each for each in terms_with_stem(column, stem, language) if column.terms[each] not in excluded]
+    yield 10 + len(column.terms) / 1000
+    return numpy.array(codes, numpy.intp)
+
+
 def starting_with(prefix: bytes, column: Column) -> Steps[Array]:
     """The terms with a prefix."""
     first = bisect_left(column.terms, prefix)

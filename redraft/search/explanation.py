@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
@@ -10,13 +11,15 @@ from redraft.resp.budget import TOO_LARGE
 from redraft.search import query
 from redraft.search.binding import Binding, NoFieldError
 from redraft.search.messages import Search
+from redraft.search.numbers import maybe_number
 from redraft.search.query import Node, Pattern, Phrase, Word
 from redraft.search.query_syntax import affix_of, distance_name
 from redraft.search.schema import GEO, NUMERIC, TAG, VECTOR, Field, Schema
 from redraft.search.unicode import lowered
-from redraft.search.words import stem_of, unescaped, words_of
+from redraft.search.words import stem_of, words_of
 from redraft.search.work import Steps
 
+_TAG_WORDS = re.compile(rb"(?s)(?:\\.|\S)+").findall
 _AFFIXES = {(False, True): b"PREFIX{%b*}", (True, False): b"SUFFIX{*%b}", (True, True): b"INFIX{*%b*}"}
 
 
@@ -87,7 +90,7 @@ class _Explainer:
                 return item and self._attributed(item, attributes)
             case query.AllOf() | query.AnyOf():
                 items = []
-                for child in query.operands_of(node):
+                for child in query.operands_of(node, self._search.dialect):
                     items += [item] if (item := (yield from self._item(child, scope))) else []
                 if len(items) < 2:
                     return items[0] if items else None
@@ -138,8 +141,15 @@ class _Explainer:
 
     def _tag(self, node: Word | Phrase | Pattern) -> _Item:
         if isinstance(node, Phrase):
-            return _word(b"", unescaped(node.text))
-        return _word(b"", self._maybe_pattern(node, bytes) or self._binding.literal(node.text))
+            return _word(b"", node.text)
+        if pattern := self._maybe_pattern(node, bytes):
+            return _Item(pattern)
+        parameters = self._search.parameters
+        words = [
+            _word(b"", parameters.get(each[1:], each) if each.startswith(b"$") else each)
+            for each in _TAG_WORDS(node.text)
+        ]
+        return words[0] if len(words) == 1 else _Item(b"INTERSECT ", words)
 
     def _text(self, node: Word | Pattern, scope: list[Field] | None) -> _Item | None:
         label = _label(scope)
@@ -150,7 +160,12 @@ class _Explainer:
         if (word := lowered(self._binding.literal(node.text))) in self._binding.stopwords:
             return None
         stemmed = scope and [each for each in scope if "NOSTEM" not in each.flags]
-        if self._search.is_verbatim or stemmed == [] or not word:
+        if (
+            self._search.is_verbatim
+            or stemmed == []
+            or not word
+            or (self._search.dialect > 1 and maybe_number(word) is not None)
+        ):
             return _word(label, word)
         stem = stem_of(word, self._search.language or self._schema.language)
         variants = [_word(_label(stemmed), each + b"(expanded)") for each in (b"+" + stem, stem) if each != word]

@@ -96,7 +96,7 @@ _ARITHMETIC: dict[str, Callable[[float, float], float]] = {
     "+": float.__add__,
     "-": float.__sub__,
     "*": float.__mul__,
-    "/": lambda left, right: left / right if right else math.nan,
+    "/": lambda left, right: left / right if right else left * math.copysign(math.inf, right),
     "%": lambda left, right: math.fmod(left, right) if right and math.isfinite(left) else math.nan,
     "^": _power,
 }

@@ -79,6 +79,8 @@ class Loader:
         if irregular := self._irregular.pop(row.key, None):
             wanted = [each for each in load.fields if each[0] in irregular or each[1] not in self.columns]
         for identifier, name in wanted:
+            if name in fields and not load.as_numbers:  # in RETURN, the first value for a name counts
+                continue
             if (value := source.get(path := self._identifier(identifier), as_array=load.as_arrays)) is ABSENT:
                 continue
             fields[name] = value

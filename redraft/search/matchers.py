@@ -125,8 +125,11 @@ class HasTerm(Matcher):
         return bool((yield from self.codes(table)))
 
     def select(self, table: Table, within: Array) -> Steps[Mask]:
+        if not (present := (yield from self.codes(table))):
+            yield 1
+            return None
         found = numpy.zeros(len(within), bool)
-        for _, column, codes in (yield from self.codes(table)):
+        for _, column, codes in present:
             for positions, _ in postings_of(column, codes):
                 found[positions] = True
                 yield 10 + len(positions) / 200
@@ -142,8 +145,8 @@ class Term(HasTerm):
         self.number = number
 
     def scored(self, table: Table, matches: Array, weight: float) -> Steps[list[Scored]]:
-        yield 0
-        return [Scored(self, matches, weight)]
+        yield 1
+        return [Scored(self, matches, weight)] if (yield from self.codes(table)) else []
 
     def terms(self) -> list[Term]:
         return [self]
@@ -236,9 +239,21 @@ class AnyOf(Matcher):
     def scored(self, table: Table, matches: Array, weight: float) -> Steps[list[Scored]]:
         found = []
         for child in filter(lambda each: each.terms(), self.children):
-            if (own := matches if isinstance(child, Term) else (yield from child.select(table, matches))) is not None:
+            if (
+                own := matches if isinstance(child, (Term, AnyTerm)) else (yield from child.select(table, matches))
+            ) is not None:
                 found += yield from child.scored(table, own, weight)
         return found
+
+
+class AnyTerm(AnyOf):
+    """A union of `Term`s, such as the forms of a word."""
+
+    def may_match(self, table: Table) -> Steps[bool]:
+        for child in self.children:
+            if (yield from child.may_match(table)):
+                return True
+        return False
 
 
 class Optional(AnyOf):

@@ -16,7 +16,7 @@ from redraft.search.index.columns import NOTHING, Array, starts_of
 from redraft.search.index.layouts import GAP, TERMS
 from redraft.search.index.segments import Table
 from redraft.search.matchers import AllOf, AnyOf, Cost, Mask, Matcher, Optional, Weighted
-from redraft.search.schema import Field
+from redraft.search.schema import TEXT, Field
 from redraft.search.work import Steps
 
 BATCH_WORDS = 4096
@@ -56,7 +56,11 @@ def _measured(
     for operand in operands:
         own = list[tuple[bytes, Array, Array]]()
         for term, documents, _ in (yield from AnyOf([operand]).scored(table, matches, 1.0)):
-            own += [(field.name, codes, documents) for field, _, codes in (yield from term.codes(table))]
+            own += [
+                (field.name, codes, documents)
+                for field, _, codes in (yield from term.codes(table))
+                if field.kind == TEXT
+            ]
         wanted.append(own)
     sizes = numpy.ones(len(positions), int)
     for field in fields:

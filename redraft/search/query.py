@@ -91,11 +91,18 @@ def ungrouped(node: Node) -> Node:
     return node
 
 
-def operands_of(node: AllOf | AnyOf) -> list[Node]:
-    """The children. As in RediSearch, `(a b) c` has three, which matters for their distances."""
+def is_for_scores(node: Node) -> bool:
+    """Whether a node is optional or has a weight."""
+    return isinstance(node, Optional) or (isinstance(node, Attributed) and b"weight" in node.attributes)
+
+
+def operands_of(node: AllOf | AnyOf, dialect: int) -> list[Node]:
+    """The children. As in RediSearch, `(a b) c` has three, and so has `a (b c)` from dialect 2 on. This matters for
+    their distances."""
     children = [*map(ungrouped, node.children)]
-    if children and isinstance(first := children[0], (AllOf, AnyOf)):
-        children[:1] = operands_of(first) if isinstance(first, AllOf) == isinstance(node, AllOf) else [first]
+    for at, child in enumerate(children[: min(2, dialect)]):
+        if isinstance(child, (AllOf, AnyOf)) and isinstance(child, AllOf) == isinstance(node, AllOf):
+            return [*children[:at], *(operands_of(child, dialect) or [child]), *children[at + 1 :]]
     return children
 
 

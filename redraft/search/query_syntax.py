@@ -39,6 +39,7 @@ _TERMINALS = {
 }
 _ANY_QUOTED = rf"(?:{_QUOTED}|(?<![0-9A-Za-z_\x80-\xff]){_SINGLE_QUOTED})"
 _WORD = rf"%%%\$?{_NAME}%%%|%%\$?{_NAME}%%|%\$?{_NAME}%|\*?\$?{_NAME}\*?"
+_STRAY_BACKSLASH = r"\\(?=[0-9A-Za-z])"
 _QUOTED_AFFIX = rf"\*{_ANY_QUOTED}\*?|{_ANY_QUOTED}\*"
 _COMMON = """
 start: top [KNN] [ATTRIBUTES]
@@ -50,7 +51,7 @@ start: top [KNN] [ATTRIBUTES]
 _DIALECT_1 = """
 top: any_of+ -> all_of
 ?any_of: unary ("|" unary)*
-?unary: "-" top -> loose_negation | "~" top -> optional | FIELD any_of -> scoped | unit
+?unary: "-" top -> loose_negation | "~" top -> loose_optional | FIELD any_of -> scoped | unit
 words: WORD+
 """
 _DIALECT_2 = """
@@ -103,6 +104,8 @@ def _choice(text: bytes) -> Word | Phrase | Pattern:
     if not (found := _TRIMMED(text.lstrip())) or not (text := found[0]):
         raise TextError("Syntax error: a tag is empty")
     if not _WHOLE_QUOTED(text):
+        if (inner := text.strip(b"* ")).startswith(b"w") and _WHOLE_QUOTED(inner):
+            raise TextError("Syntax error: a * belongs inside the quotes of w'...'")
         return Word(text)
     return Pattern(text[2:-1]) if text.startswith(b"w") else Phrase(text[1:-1])
 
@@ -117,15 +120,30 @@ def _has_words(node: Node, depth: int = 0) -> bool:
     return isinstance(node, (Word, Phrase, Pattern)) or (any(found) and not isinstance(node, Not))
 
 
+def _has_scored_tags(node: Node, *, is_wanted: bool = False) -> bool:
+    """Whether any tags are optional or have a weight."""
+    if isinstance(node, (AllOf, AnyOf)):
+        return any(_has_scored_tags(each, is_wanted=is_wanted) for each in node.children)
+    if isinstance(node, (query.Scoped, Attributed, Optional)):
+        return _has_scored_tags(node.child, is_wanted=is_wanted or query.is_for_scores(node))
+    return is_wanted and isinstance(node, query.Tags)
+
+
 class _Builder:
     """Has a method for each rule of the grammars."""
+
+    def __init__(self, is_legacy: bool) -> None:
+        self._is_legacy = is_legacy
 
     def start(self, children: list[Any]) -> Query:
         node, clause, attributes = children
         nearest = None if clause is None else _nearest(clause, _attributes(attributes))
-        return Query(node, nearest, _has_words(node))
+        return Query(node, nearest, _has_words(node) or (not self._is_legacy and _has_scored_tags(node)))
 
     def all_of(self, children: list[Node]) -> Node:
+        last = children[-1]
+        if isinstance(last, _Negations) and isinstance(last.children[0], Optional):
+            return AllOf([*children[:-1], *last.children])
         return AllOf(children)
 
     group = all_of
@@ -141,6 +159,16 @@ class _Builder:
         first, *others = children[0].children
         negated = [first, *takewhile(lambda each: not isinstance(each, (_Negations, Optional, Phrase)), others)]
         return _Negations([Not(AllOf(negated)), *others[len(negated) - 1 :]])
+
+    def loose_optional(self, children: list[AllOf]) -> Node:
+        """It ends before the next `~`."""
+        if self._is_legacy:
+            return Optional(children[0])
+        items = [*children[0].children]
+        while isinstance(last := items[-1], _Negations):
+            items[-1:] = last.children
+        own = [items[0], *takewhile(lambda each: not isinstance(each, Optional), items[1:])]
+        return _Negations([Optional(AllOf(own)), *items[len(own) :]])
 
     def optional(self, children: list[Node]) -> Node:
         return Optional(children[0])
@@ -185,18 +213,25 @@ class _Builder:
 
 
 class _Negations(AllOf):
-    """What follows a `-` in dialect 1."""
+    """What follows a `-` or `~` in dialect 1."""
 
 
 @cache
 def _parser(is_first_dialect: bool, is_legacy: bool) -> TextParser:
-    phrase, word = _ANY_QUOTED, _WORD
-    if not is_legacy:
-        phrase, word = (_QUOTED, word) if is_first_dialect else (rf"{phrase}(?!\*)", f"{word}|{_QUOTED_AFFIX}")
-    terminals = _TERMINALS | {"PHRASE.5": phrase, "WORD.4": word}
+    terminals = _TERMINALS | {"PHRASE.5": _ANY_QUOTED, "WORD.4": _WORD}
+    if not is_legacy:  # a backslash before a letter or digit is punctuation
+        terminals["WORD.4"] = _WORD.replace(_NAME, rf"(?:(?!{_STRAY_BACKSLASH}){WORD_BYTE})++")
+        terminals["SPACE"] += f"|{_STRAY_BACKSLASH}"
+        if is_first_dialect:  # `(@a:'w') (@b:'x')` has no pattern
+            terminals |= {"PHRASE.5": _QUOTED, "PATTERN.8": rf"w(?!'\)){_SINGLE_QUOTED}"}
+        else:
+            terminals["PHRASE.5"] += r"(?!\*)"
+            terminals["WORD.4"] += f"|{_QUOTED_AFFIX}"
     # lark would turn the escapes of control characters into the characters
     lines = "".join(f"{name}: /{pattern}/\n" for name, pattern in terminals.items())
-    return TextParser(_COMMON + lines + (_DIALECT_1 if is_first_dialect else _DIALECT_2), _Builder(), MAX_TOKENS)
+    return TextParser(
+        _COMMON + lines + (_DIALECT_1 if is_first_dialect else _DIALECT_2), _Builder(is_legacy), MAX_TOKENS
+    )
 
 
 @lru_cache(maxsize=32)

@@ -101,7 +101,7 @@ class Sum(Accumulator):
 
     def result(self) -> Steps[Value]:
         yield 2
-        return _sum([*self._terms])
+        return _sum([*self._terms]) if self._count else math.nan
 
 
 class Average(Sum):

@@ -11,12 +11,18 @@ from redraft.search.unicode import is_letters, lowered
 WORD_BYTE = r"(?>[0-9A-Za-z_\x80-\xff]|\\[^\x00])"
 _WORDS = re.compile(f"{WORD_BYTE}++".encode()).findall
 _ESCAPE = re.compile(rb"\\(.)", re.DOTALL)
+_QUERY_ESCAPE = re.compile(rb"\\([^0-9A-Za-z])")
 _SEPARATED = bytes(byte if _WORDS(bytes((byte,))) else 32 for byte in range(256))
 
 
 def unescaped(text: bytes) -> bytes:
     """Text without the backslashes of its escapes."""
     return _ESCAPE.sub(rb"\1", text) if b"\\" in text else text
+
+
+def unescaped_in_query(text: bytes) -> bytes:
+    """Like `unescaped`, but a backslash before a letter or digit stays."""
+    return _QUERY_ESCAPE.sub(rb"\1", text) if b"\\" in text else text
 
 
 def words_of(text: bytes) -> list[bytes]:

@@ -61,3 +61,16 @@ class Caller:
         reply = self(("FT.SEARCH", index, query, "NOCONTENT", "DIALECT", 2, *options))
         assert isinstance(reply, list), reply
         return "".join(key.decode()[-1] for key in reply[1:])
+
+
+class Both(Caller):
+    """Requires the same reply from one shard and from four remote ones."""
+
+    def __init__(self):
+        super().__init__(search_fleet("one shard"))
+        self._other = Caller(search_fleet("remote"))
+
+    def __call__(self, *commands):
+        reply, other = super().__call__(*commands), self._other(*commands)
+        assert repr(reply) == repr(other)
+        return reply

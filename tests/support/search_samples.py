@@ -28,6 +28,7 @@ WORDS = ("run", "runs", "running", "Red", "read", "the", "blue", "shoe", "shoes"
 CONDITIONS = (
     "run", "red", "shoe", "@a:blue", "ru*", "*oe*", "%rad%", "w'?*'", '"red blue"', '"w1 w1"', '@b:""', "~w2", "-w1",
     "(red|blue shoes)", "(run)=>{$weight:2.5}", "@t:{a|b}", "@t:{c*}", "ismissing(@t)", "-ismissing(@b)", "@n:[2 (6]",
+    "(run blue)=>{$slop:1}", "(ru* w1)=>{$inorder:true}", "~@t:{a|b}",
     "@x>0", "@g:[1 1 160 km]", "@v:[VECTOR_RANGE 1 $p]=>{$yield_distance_as:r}",
 )  # fmt: skip
 SEARCHES = (

@@ -73,7 +73,8 @@ class ShardRows:
 def find_matches(reading: Reading, request: Rank, *, needs_scores: bool) -> Steps[Matches]:
     """The first matches: ordered by `sort_by`, or else by distance, or else by score if it `needs_scores`."""
     search, rows, statistics = at_level(request.search, reading), request.rows, None
-    query, order = parse_query(search.text, search.dialect), row_order(request.sort_by, request.descending)
+    query = parse_query(search.text, search.dialect, is_legacy=search.is_legacy)
+    order = row_order(request.sort_by, request.descending)
     if needs_scores and query.has_words and request.scorer != "DOCSCORE":
         statistics = yield from statistics_of(reading, search)
     wanted = rows if (nearest := query.nearest) is None else result_count(substituted(nearest.size, search.parameters))

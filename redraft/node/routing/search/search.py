@@ -10,8 +10,8 @@ from redraft.commands import errors
 from redraft.commands.command import Reply
 from redraft.commands.grammar import Found, Grammar, Option, bounded
 from redraft.errors import CommandError
+from redraft.node.routing.search.aggregate import KEY
 from redraft.node.routing.search.arguments import (
-    MAX_LISTED,
     MAX_RESULTS,
     QUERY_OPTIONS,
     listed,
@@ -52,7 +52,7 @@ _FIELDS = Option(b"fields", read=listed("FIELDS"))
 _HIGHLIGHT = Grammar(_FIELDS, Option(b"tags", bytes, bytes, missing="ERR TAGS takes an opening and a closing tag"))
 _SUMMARIZE = Grammar(
     _FIELDS,
-    Option(b"frags", bounded(0, f"ERR FRAGS takes a number from 0 to {MAX_LISTED}", high=MAX_LISTED)),
+    Option(b"frags", bounded(0, "ERR FRAGS takes a number of fragments")),
     Option(b"len", bounded(0, "ERR LEN takes a number of words")),
     Option(b"separator", bytes),
 )
@@ -92,7 +92,8 @@ def search(shards: Shards, argv: list[bytes]) -> Reply:
     returned = [] if b"nocontent" in options or not count else returned
     sorted_by = [(name, name) for name in options.get(b"sortby", ())[:1]]
     plan = plan_of(argv[1], options, Load([*(returned or ()), *sorted_by], returned is None))
-    needs = needs_of(query, options.get(b"sortby", [None])[0], is_scored=_needs_scores(query, options))
+    is_scored = _needs_scores(query, options) or b"highlight" in options or b"summarize" in options
+    needs = needs_of(query, options.get(b"sortby", [None])[0], is_scored=is_scored)
     return read(shards, plan._replace(needs=needs), partial(_search, query, options, returned))
 
 
@@ -137,7 +138,8 @@ def _maybe_excerpts(query: Search, options: Found, reading: Reading) -> Steps[Ex
     for name in (*tags, *summaries):
         if name not in known:
             raise CommandError(f"Property `{errors.printable(name, 64)}` is not in schema")
-    return Excerpts(query, (yield from statistics_of(reading, query)) if summaries else None, tags, summaries)
+    is_ranked = summaries and parse_query(query.text, query.dialect).has_words
+    return Excerpts(query, (yield from statistics_of(reading, query)) if is_ranked else None, tags, summaries)
 
 
 def fetch(
@@ -168,5 +170,10 @@ def _parts(
         distances = row.distances
         if returned is not None:
             distances = {name: distances[each] for each, name in returned if each in distances}
+            if any(each == KEY for each, _ in returned):
+                fields = {name: row.key for each, name in returned if each == KEY} | fields
+                fields = {name: fields[name] for _, name in returned if name in fields}
+        elif row.sort_value is not None:
+            fields = {options[b"sortby"][0]: row.sort_value} | fields
         parts.append(attributes(({**distances} | fields | distances).items()))
     return parts

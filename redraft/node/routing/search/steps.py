@@ -61,7 +61,8 @@ def _sortby(argv: list[bytes], at: int, steps: list[Step]) -> tuple[None, int]:
         else:
             raise CommandError(f"ERR SORTBY takes properties with @, ASC and DESC, not {errors.printable(word, 64)}")
     if at + 1 < len(argv) and argv[at].lower() == b"max":
-        step.count, at = _size(argv[at + 1]) or None, at + 2
+        count, at = _size(argv[at + 1]) or None, at + 2
+        step.count = 0 if step.count == 0 else count
     return None, at
 
 
@@ -70,11 +71,14 @@ def _groupby(argv: list[bytes], at: int, steps: list[Step]) -> tuple[None, int]:
     if not all(each.startswith(b"@") for each in words):
         raise CommandError("ERR GROUPBY takes properties with @")
     _add(steps, group := Group([each[1:] for each in words], []))
+    defined: dict[bytes, list[bytes]] = {}
     while at + 2 < len(argv) and argv[at].lower() == b"reduce" and len(group.reducers) < MAX_STEPS:
         function = argv[at + 1].lower()
         words, at = listed("REDUCE", 8)(argv, at + 2, None)
         words = [each.removeprefix(b"@") for each in words]
         name, at = _alias(argv, at, b"__generated_alias" + function + b",".join(words).lower())
+        if name in group.keys or defined.setdefault(name, [function, *words]) != [function, *words]:
+            raise CommandError(f"Property `{errors.printable(name, 64)}` specified more than once")
         group.reducers.append(Reducer(name, function, *_reducer(function, words)))
     return None, at
 

@@ -8,7 +8,7 @@ import struct
 import pytest
 
 from redraft.cli.transfer.search_indexes import creation_command
-from support.search import CATALOG, Caller, search_fleet
+from support.search import CATALOG, Both, Caller, search_fleet
 
 DOCUMENTS = [
     "FT.CREATE docs ON JSON PREFIX 1 doc: STOPWORDS 0 SCHEMA $.tags[*] AS tags TAG $.ok AS ok TAG $.sizes AS size "
@@ -19,17 +19,6 @@ DOCUMENTS = [
     ],
 ]
 NEAR_FOUR = "PARAMS", 2, "p", struct.pack("<2f", 4, 0)
-
-
-class Both(Caller):
-    def __init__(self):
-        super().__init__(search_fleet("one shard"))
-        self._other = Caller(search_fleet("remote"))
-
-    def __call__(self, *commands):
-        reply, other = super().__call__(*commands), self._other(*commands)
-        assert repr(reply) == repr(other)
-        return reply
 
 
 @pytest.fixture(scope="module")
@@ -60,7 +49,7 @@ def test_filters(call, query, ids):
         ("red", "", "412"), ("red ~lace", "", "241"), ("*", "SORTBY price", "2413"), ("*", "SORTBY name DESC", "1432"),
         ("*", "SORTBY tags DESC LIMIT 2 5", "34"), ("shoes", "VERBATIM", "1"), ("red", "INFIELDS 1 about", "2"),
         ("*", "INKEYS 2 item:3 other:1", "3"), ("*", "FILTER price (25.5 inf GEOFILTER at 13 52 99 km", "1"),
-        ("runs", "LANGUAGE german", "13"), ("runners", "LANGUAGE french", "1"),
+        ("runs", "LANGUAGE german", "31"), ("runners", "LANGUAGE french", "1"),
     ],
 )  # fmt: skip
 def test_order_and_options(call, query, options, ids):
