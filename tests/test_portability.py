@@ -83,7 +83,7 @@ REVIEWED = {
         **{f"search/index/{each}.py": "numpy" for each in ("columns", "postings", "segments", "snapshot")},
         **{f"search/{each}.py": "numpy" for each in ("execution", "loading", "partial_groups")},
         **{f"search/{each}.py": "numpy" for each in ("progress", "ranking", "scoring")},
-        "search/index/layouts.py": "numpy zlib", "search/expansions.py": "numpy rapidfuzz",
+        "search/index/layouts.py": "numpy", "search/expansions.py": "numpy rapidfuzz",
     },
     "Statistics, or not used by commands": {
         "common/addresses.py": ".isdecimal urllib", "common/clock.py": "time", "rdb/disk_join.py": "marshal sqlite3",

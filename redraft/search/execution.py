@@ -121,12 +121,12 @@ class Execution:
         terms, fields = (yield from self._bind(search)).terms, self._schema.text_fields()
         documents, lengths, frequencies = 0, [0] * len(fields), [0] * len(terms)
         for table, visible, _ in self._snapshot.views:
-            documents += int(numpy.count_nonzero(visible))
+            hidden = (~visible).nonzero()[0]
+            documents += len(visible) - len(hidden)
             for at, field in enumerate(fields):
-                lengths[at] += int(
-                    (table.columns[TERMS, field.name].derived["lengths"] * visible).sum(dtype=numpy.int32)
-                )
-                yield 10 + len(visible) / 1000
+                derived = table.columns[TERMS, field.name].derived
+                lengths[at] += int(derived["total_length"][0] - derived["lengths"][hidden].sum())
+                yield 10 + len(hidden) / 200
             for at, term in enumerate(terms):
                 if (found := (yield from term.select(table, visible))) is not None:
                     frequencies[at] += int(numpy.count_nonzero(found))
@@ -211,7 +211,7 @@ class Execution:
                 -ranked.sort_values if request.descending else ranked.sort_values, request.rows
             )
         if scorer is not None:
-            ranked.scores = (yield from scorer.scores(ranked.table, ranked.mask()))[ranked.positions]
+            ranked.scores = yield from scorer.scores(ranked.table, ranked.mask(), ranked.positions)
         elif request.is_scored and SCORE in ranked.table.columns:
             ranked.scores = ranked.table.columns[SCORE].values[ranked.positions]
         if nearest is None and sort_by is None:

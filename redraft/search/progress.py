@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from itertools import islice, takewhile
+from itertools import compress, islice, takewhile
 
 import numpy
 
 from redraft.search.index.columns import used_terms
 from redraft.search.index.contents import Index
-from redraft.search.index.layouts import FAILURE, GAP, TERMS
+from redraft.search.index.layouts import FAILURE, GAP, SKETCH_SIZE, TERMS
 from redraft.search.index.snapshot import Snapshot
 from redraft.search.messages import Progress
 from redraft.search.work import Steps
 
 COUNTED_KEYS = 2000
-COUNTED_TERMS = 50_000
-"""If a field's segments have more terms together, their number is estimated from a sample of this size."""
 
 
 def progress_of_build(index: Index) -> Progress:
@@ -44,14 +42,15 @@ def progress_of(snapshot: Snapshot) -> Steps[Progress]:
 
 
 def _count_terms(snapshot: Snapshot, name: bytes) -> Steps[int]:
+    """For many words it is an estimate, which includes those of deleted documents until their segment is rewritten."""
     columns = [(each.table.columns[TERMS, name], each.visible) for each in snapshot.views]
-    divisor, found = 1 + sum([len(each.terms) for each, _ in columns]) // COUNTED_TERMS, set[bytes]()
-    for column, visible in columns:
-        assert column.hashes is not None
-        sampled = column.hashes <= ((1 << 64) - 1) // divisor
-        if divisor == 1:
-            sampled &= yield from used_terms(column, visible.nonzero()[0])
-        for codes in numpy.array_split(sampled.nonzero()[0], 1 + len(sampled) // divisor // 1024):
-            found.update(map(column.terms.__getitem__, codes.tolist()))
-            yield 20 + len(codes) / 5
-    return divisor * (len(found) - (GAP in found))
+    sizes, words, lowest = [len(each.terms) for each, _ in columns], set[bytes](), numpy.zeros(0, numpy.uint64)
+    if sum(sizes) <= SKETCH_SIZE:
+        for column, visible in columns:
+            words.update(compress(column.terms, (yield from used_terms(column, visible.nonzero()[0]))))
+        return len(words - {GAP})
+    for column, _ in columns:
+        lowest = numpy.union1d(lowest, column.derived["sketch"])[:SKETCH_SIZE]
+        yield 100
+    estimate = len(lowest) if len(lowest) < SKETCH_SIZE else (SKETCH_SIZE - 1 << 32) // int(lowest[-1])
+    return min(max(estimate, *sizes), sum(sizes))

@@ -21,6 +21,8 @@ from redraft.search.schema import Schema
 from redraft.search.work import Steps
 
 K1, B = 1.2, 0.75
+DENSE_DIVISOR = 16
+"""From this fraction of a segment on, it is faster to have a score for each of its documents."""
 
 
 def rounded_idf(statistics: Statistics, number: int) -> float:
@@ -39,22 +41,27 @@ class Scorer:
         self._average = math.fsum(lengths) / (statistics.documents or 1) or 1  # `sum` rounds differently from 3.12 on
         self._idfs: dict[int, float] = {}
 
-    def scores(self, table: Table, matches: Array) -> Steps[Array]:
-        """The scores of a segment's documents; 0 outside the mask."""
-        scores, norms = numpy.zeros(len(matches)), (yield from self._norms(table, matches))
+    def scores(self, table: Table, matches: Array, chosen: Array) -> Steps[Array]:
+        """The scores of some of a segment's documents, which are given as a mask and as positions."""
+        is_dense = len(chosen) * DENSE_DIVISOR > len(matches)
+        norms = yield from self._norms(table, matches, None if is_dense else chosen)
+        scores = numpy.zeros(len(norms))
         for term, documents, weight in (yield from self._matcher.scored(table, matches, 1.0)):
             positions, frequencies = yield from term.frequencies(table, documents)
+            at = positions if is_dense else chosen.searchsorted(positions)
             if self._name == "BM25STD":
-                parts = (K1 + 1) * frequencies / (frequencies + norms[positions])
+                parts = (K1 + 1) * frequencies / (frequencies + norms[at])
             elif self._name == "BM25":
                 parts = frequencies / (frequencies + K1 * (0.5 + 0.5 * self._average))
             else:
-                parts = frequencies / norms[positions]
+                parts = frequencies / norms[at]
             own = table.columns[SCORE].values[positions] if SCORE in table.columns else self._schema.score
-            scores[positions] += weight * self._idf(term.number) * own * parts
+            scores[at] += weight * self._idf(term.number) * own * parts
             yield 15 + len(positions) / 100
+        scores = scores[chosen] if is_dense else scores
         if self._has_penalty:
-            scores /= yield from penalties(table, self._fields, self._matcher, matches, self._statistics.frequencies)
+            divisors = yield from penalties(table, self._fields, self._matcher, matches, self._statistics.frequencies)
+            scores /= divisors[chosen]
         return scores
 
     def _idf(self, number: int) -> float:
@@ -66,14 +73,15 @@ class Scorer:
                 self._idfs[number] = rounded_idf(self._statistics, number)
         return self._idfs[number]
 
-    def _norms(self, table: Table, matches: Array) -> Steps[Array]:
+    def _norms(self, table: Table, matches: Array, chosen: Array | None) -> Steps[Array]:
+        rows = slice(None) if chosen is None else chosen
         if self._name == "TFIDF":
-            found = yield from self._top_frequencies(table, matches)
+            found = (yield from self._top_frequencies(table, matches))[rows]
         else:
-            found = numpy.zeros(len(matches))
+            found = numpy.zeros(len(matches if chosen is None else chosen))
             for field in self._fields:
-                found += field.weight * table.columns[TERMS, field.name].derived["lengths"]
-                yield 10 + len(matches) / 300
+                found += field.weight * table.columns[TERMS, field.name].derived["lengths"][rows]
+                yield 10 + len(found) / 300
         return K1 * (1 - B + B * found / self._average) if self._name == "BM25STD" else numpy.where(found, found, 1)
 
     def _top_frequencies(self, table: Table, matches: Array) -> Steps[Array]:

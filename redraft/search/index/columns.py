@@ -10,7 +10,9 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from itertools import chain, compress, count, islice, pairwise
+from functools import lru_cache
+from itertools import chain, compress, count, islice, pairwise, starmap
+from operator import itemgetter
 from typing import Any, NamedTuple, TypeAlias
 
 import numpy
@@ -112,11 +114,14 @@ class Layout(NamedTuple):
     """Which of a document's lists of values it takes."""
     type_code: str
     """As in `array`."""
-    convert: Callable[[list[Any]], Sequence[Any]] | None = None
+    convert: Callable[..., Sequence[Any]] | None = None
+    """Takes the values as arguments."""
     width: int = 0
     """The length of a value that is a point or vector. Such values are given as buffers."""
     hash_term: Callable[[bytes], int] | None = None
     derive: Callable[[Column], Steps[dict[str, Array]]] | None = None
+    repeats: bool = False
+    """Whether many documents tend to have the same values."""
 
 
 class ColumnDraft:
@@ -124,6 +129,7 @@ class ColumnDraft:
 
     def __init__(self, layout: Layout) -> None:
         self._layout = layout
+        self._convert = lru_cache(1024)(layout.convert) if layout.convert and layout.repeats else layout.convert
         self._lengths = array("I")
         self.values = array(layout.type_code)
         self._codes: dict[bytes, int] = defaultdict(count().__next__)
@@ -136,11 +142,11 @@ class ColumnDraft:
 
     def extend(self, documents: list[list[list[Any]]]) -> None:
         """Add documents, each with its lists of values."""
-        source, type_code, convert, width, _, _ = self._layout
-        lists: list[Any] = [each[source] for each in documents]
-        if convert is not None:
-            lists = [each and convert(each) for each in lists]
-        self._lengths.extend(map(len, lists))
+        type_code, width = self._layout.type_code, self._layout.width
+        lists: list[Any] = [*map(itemgetter(self._layout.source), documents)]
+        if self._convert is not None:
+            lists = [*starmap(self._convert, lists)]
+        self._lengths.fromlist([*map(len, lists)])
         values, codes, known = chain.from_iterable(lists), self._codes, len(self._codes)
         if width:
             self.values.frombytes(b"".join(values))
@@ -156,7 +162,7 @@ class ColumnDraft:
         column = Column(
             starts_of(numpy.asarray(self._lengths)), values.reshape(-1, layout.width) if layout.width else values
         )
-        column.is_single = self._lengths.count(1) == len(self._lengths)
+        column.is_single = bool((numpy.asarray(self._lengths) == 1).all())
         if self._codes:
             column.terms, codes, hashes = (yield from sorted_in_steps([*self._codes])), array("I"), array("Q")
             for batch in batches(column.terms, STEP_TERMS // 8):

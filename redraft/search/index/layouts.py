@@ -7,9 +7,9 @@ from collections.abc import Container
 from functools import cache, lru_cache, partial
 from itertools import filterfalse
 from typing import Any, TypeAlias
-from zlib import crc32
 
 import numpy
+from xxhash import xxh32_intdigest as hash_of
 
 from redraft.search.index.columns import STRINGS, Array, Column, Layout
 from redraft.search.index.postings import invert, postings_of
@@ -39,6 +39,7 @@ rest."""
 SCORE = ("score", b"")
 """With SCORE_FIELD, this precedes the fingerprint."""
 
+SKETCH_SIZE = 512
 GAP = b"\0"
 """In a TEXT field's words, this separates values, and stands for a value without words."""
 EMPTY = b""
@@ -65,17 +66,17 @@ def _field_layouts(schema: Schema, field: Field, source: int) -> dict[str, Layou
     if field.kind == NUMERIC:
         return {VALUES: Layout(source, "d", derive=_derive_from_numbers)}
     if field.kind == GEO:
-        return {VALUES: Layout(source, "d", lambda points: [array("d", each) for each in points], width=2)}
+        return {VALUES: Layout(source, "d", lambda *points: [array("d", each) for each in points], width=2)}
     if field.kind == TEXT:
         words = partial(_words, schema.stopword_set(), "INDEXEMPTY" in field.flags)
         hash_term = _term_hasher("" if "NOSTEM" in field.flags else schema.language)
         found = {TERMS: Layout(source, STRINGS, words, hash_term=hash_term, derive=_derive_from_words)}
     else:
-        found = {TERMS: Layout(source, STRINGS, partial(_tags, field), derive=invert)}
+        found = {TERMS: Layout(source, STRINGS, partial(_tags, field), derive=invert, repeats=True)}
     if schema.lowers(field):
-        found[LOWERED] = Layout(source, STRINGS, lambda values: (lowered(values[0]),))
+        found[LOWERED] = Layout(source, STRINGS, lambda *values: [*map(lowered, values[:1])], repeats=field.kind == TAG)
     if field.kind == TAG or ("SORTABLE" in field.flags and LOWERED not in found):
-        found[VALUES] = Layout(source, STRINGS, (lambda values: values[:1]) if schema.is_json else None)
+        found[VALUES] = Layout(source, STRINGS, (lambda *values: values[:1]) if schema.is_json else None)
     return found
 
 
@@ -84,42 +85,52 @@ def normalized_tag(field: Field, tag: bytes) -> bytes:
     return tag if "CASESENSITIVE" in field.flags else lowered(tag)
 
 
-def _tags(field: Field, values: list[bytes]) -> list[bytes]:
-    parts = field.separator.join(values).split(field.separator) if field.separator else values
+def _tags(field: Field, *values: bytes) -> list[bytes]:
+    parts = field.separator.join(values).split(field.separator) if field.separator and values else values
     tags = [normalized_tag(field, each.strip()) for each in parts]
     return tags if EMPTY not in tags or "INDEXEMPTY" in field.flags else [*filter(None, tags)]
 
 
-def _words(stopwords: Container[bytes], indexes_empty: bool, values: list[bytes]) -> list[bytes]:
+def _words(stopwords: Container[bytes], indexes_empty: bool, *values: bytes) -> list[bytes]:
     words: list[bytes] = []
     for value in values:
         if words:
             words.append(GAP)
         words += filterfalse(stopwords.__contains__, words_of(value)) if value else [EMPTY] * indexes_empty
-    return words or [GAP]
+    return words or [GAP] * bool(values)
 
 
 @cache
 def _term_hasher(language: str) -> Any:
     """The high half of a term's hash comes from the term, and the low half from its stem."""
-    return lru_cache(1 << 16)(lambda term: crc32(term) << 32 | crc32(stem_of(term, language) if language else term))
+    return lru_cache(1 << 16)(lambda term: hash_of(term) << 32 | hash_of(stem_of(term, language) if language else term))
 
 
 def terms_with_stem(column: Column, stem: bytes, language: str) -> list[int]:
-    """The codes of the words that have a stem."""
-    assert column.hashes is not None
-    codes = (column.hashes.astype(numpy.uint32) == crc32(stem)).nonzero()[0].tolist()
+    """The codes of the words that have a stem, and differ from it."""
+    stemmed, lowest = column.derived["stemmed"], hash_of(stem) << 31
+    codes = (stemmed[stemmed.searchsorted(lowest) : stemmed.searchsorted(lowest + (1 << 31) - 1)] - lowest).tolist()
     return [each for each in codes if stem_of(column.terms[each], language) == stem]
 
 
 def _derive_from_words(column: Column) -> Steps[dict[str, Array]]:
-    """The postings, and the number of each document's words."""
+    """The postings; the number of each document's words; the codes of the words that differ from their stems, each
+    below that stem's hash; and the lowest hashes, from which the distinct words of several segments are estimated."""
     column.derived = yield from invert(column)
     lengths = numpy.diff(column.starts)
     markers = numpy.array([code for each in (GAP, EMPTY) if (code := column.code_of(each)) >= 0], numpy.intp)
     for positions, frequencies in postings_of(column, markers):
         lengths[positions] -= frequencies
-    return column.derived | {"lengths": lengths}
+    hashes = column.hashes
+    assert hashes is not None
+    stems, sketch = hashes & 0xFFFF_FFFF, hashes >> 32
+    codes = (stems != sketch).nonzero()[0]
+    yield 20 + len(hashes) / 200
+    (stemmed := stems[codes].astype(numpy.int64) << 31 | codes).sort()
+    yield 10 + len(codes) / 50
+    sketch = numpy.partition(sketch, SKETCH_SIZE)[:SKETCH_SIZE].copy() if len(sketch) > SKETCH_SIZE else sketch
+    total = lengths.sum(keepdims=True)
+    return column.derived | {"lengths": lengths, "total_length": total, "stemmed": stemmed, "sketch": sketch}
 
 
 def _derive_from_numbers(column: Column) -> Steps[dict[str, Array]]:
