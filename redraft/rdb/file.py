@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from redraft.rdb import json_module, types
+from redraft.rdb import json_module, search_module, types
 from redraft.rdb.contents import Content
 from redraft.rdb.crc64 import crc64
 from redraft.rdb.errors import PayloadError
@@ -26,7 +26,14 @@ from redraft.rdb.extent import EXTENTS, MEMBERS
 from redraft.rdb.formats import REDIS_8_8, VALKEY_9
 from redraft.rdb.parts import read_parts
 from redraft.rdb.reader import Reader
-from redraft.rdb.skipping import KEY_METADATA, SKIPPABLE, skip_key_metadata, skip_module_data
+from redraft.rdb.skipping import (
+    KEY_METADATA,
+    SKIPPABLE,
+    module_items,
+    read_module_type,
+    skip_key_metadata,
+    skip_module_items,
+)
 from redraft.rdb.stream import TIME_BYTES
 
 MAGIC = b"REDIS"
@@ -103,12 +110,18 @@ class UnsupportedKey(NamedTuple):
 
 
 class ModuleMetadata(NamedTuple):
-    """Module data outside any key, such as index definitions. It was skipped."""
+    """Module data outside any key. It was skipped."""
 
     type_name: str
 
 
-Record = Database | AuxField | Library | Key | LargeKey | UnsupportedKey | ModuleMetadata
+class SearchIndexes(NamedTuple):
+    """The index definitions of RediSearch."""
+
+    indexes: list[search_module.SourceIndex]
+
+
+Record = Database | AuxField | Library | Key | LargeKey | UnsupportedKey | ModuleMetadata | SearchIndexes
 
 
 class FileReader(Reader):
@@ -197,7 +210,7 @@ class FileReader(Reader):
                 elif kind in SKIPPABLE:
                     yield self._module_key(kind, deadline_ms)
                 elif kind == MODULE:
-                    yield ModuleMetadata(skip_module_data(self))
+                    yield self._module_metadata()
                 elif kind == DATABASE:
                     yield Database(self.length())
                 elif kind == AUX:
@@ -267,6 +280,14 @@ class FileReader(Reader):
             return LargeKey(name, deadline_ms, kind, self._parts(kind))
         value, self._at = self._data[self._at : end], end
         return Key(name, deadline_ms, _KINDS[kind] + value)
+
+    def _module_metadata(self) -> ModuleMetadata | SearchIndexes:
+        name, version = read_module_type(self)
+        if name != search_module.TYPE_NAME:
+            skip_module_items(self)
+        elif (indexes := search_module.maybe_indexes(version, [*module_items(self)])) is not None:
+            return SearchIndexes(indexes)
+        return ModuleMetadata(name)
 
     def _module_key(self, kind: int, deadline_ms: int | None) -> Key | UnsupportedKey:
         """A JSON document in its text form, or a key that is skipped."""

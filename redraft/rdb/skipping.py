@@ -7,7 +7,8 @@ module. All functions raise PayloadError.
 from __future__ import annotations
 
 import string
-from collections.abc import Callable
+import struct
+from collections.abc import Callable, Iterator
 
 from redraft.rdb import types
 from redraft.rdb.errors import PayloadError
@@ -21,7 +22,7 @@ _MODULE_ITEMS: _Items = {
     1: lambda reader: reader.length(),  # signed integer
     2: lambda reader: reader.length(),  # unsigned integer
     3: lambda reader: reader.take(4),  # float
-    4: lambda reader: reader.take(8),  # double
+    4: lambda reader: struct.unpack("<d", reader.take(8))[0],
     5: lambda reader: reader.string(),
 }
 _ARRAY_ITEMS: _Items = {
@@ -34,15 +35,16 @@ _NAME_ALPHABET = string.ascii_uppercase + string.ascii_lowercase + string.digits
 
 
 def skip_module_data(reader: Reader) -> str:
-    """Skip a module's value or auxiliary record, and return the name of its type."""
-    name = _read_module_name(reader)
-    _skip_module_items(reader)
+    """Skip a module's value, and return the name of its type."""
+    name, _ = read_module_type(reader)
+    skip_module_items(reader)
     return name
 
 
-def _read_module_name(reader: Reader) -> str:
+def read_module_type(reader: Reader) -> tuple[str, int]:
+    """The name and the version of a module's type."""
     type_id = reader.length()  # nine characters of 6 bits, then a version of 10 bits
-    return "".join(_NAME_ALPHABET[type_id >> shift & 63] for shift in range(58, 9, -6))
+    return "".join(_NAME_ALPHABET[type_id >> shift & 63] for shift in range(58, 9, -6)), type_id & 1023
 
 
 def unsupported_type_name(body: bytes) -> str:
@@ -50,7 +52,7 @@ def unsupported_type_name(body: bytes) -> str:
     reader = Reader(body)
     kind = reader.byte()
     if kind == types.MODULE_2:
-        return _read_module_name(reader)
+        return read_module_type(reader)[0]
     return "array" if kind == types.ARRAY else f"number {kind}"
 
 
@@ -61,7 +63,7 @@ def skip_array(reader: Reader) -> str:
         reader.length()  # the insert position
     for _ in range(count):
         reader.length()  # the element's index
-        _skip_item(reader, _ARRAY_ITEMS, reader.length())
+        _read_item(reader, _ARRAY_ITEMS, reader.length())
     return "array"
 
 
@@ -69,7 +71,7 @@ def skip_key_metadata(reader: Reader) -> None:
     """Skip what follows the opcode `KEY_METADATA`."""
     for _ in range(reader.length()):
         reader.take(4)  # the metadata class
-        _skip_module_items(reader)
+        skip_module_items(reader)
 
 
 def without_key_metadata(body: bytes) -> bytes:
@@ -81,15 +83,22 @@ def without_key_metadata(body: bytes) -> bytes:
     return reader.take(1) + reader.rest()
 
 
-def _skip_module_items(reader: Reader) -> None:
+def module_items(reader: Reader) -> Iterator[object]:
+    """Read the items that follow a module's type."""
     while opcode := reader.length():
-        _skip_item(reader, _MODULE_ITEMS, opcode)
+        yield _read_item(reader, _MODULE_ITEMS, opcode)
 
 
-def _skip_item(reader: Reader, items: _Items, opcode: int) -> None:
+def skip_module_items(reader: Reader) -> None:
+    """Skip the items that follow a module's type."""
+    for _ in module_items(reader):
+        pass
+
+
+def _read_item(reader: Reader, items: _Items, opcode: int) -> object:
     if opcode not in items:
         raise PayloadError(f"unknown item type {opcode} in a value")
-    items[opcode](reader)
+    return items[opcode](reader)
 
 
 SKIPPABLE: dict[int, Callable[[Reader], str]] = {types.MODULE_2: skip_module_data, types.ARRAY: skip_array}

@@ -34,7 +34,7 @@ from redraft.cli.common.versions import require_sharding
 from redraft.cli.transfer import report
 from redraft.cli.transfer.eof_marker import RdbTransfer
 from redraft.cli.transfer.rdb_source import RdbSource
-from redraft.cli.transfer.search_indexes import command_line, creation_commands
+from redraft.cli.transfer.search_indexes import command_lines, read_indexes
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards, feature_level
 from redraft.cli.transfer.source import read_info
@@ -140,7 +140,7 @@ def _index_commands(connector: Connector) -> list[str]:
         with Shards(connector).connect(0) as node:
             if read_info(node, "search").get("search_number_of_indexes", "0") == "0":
                 return []
-            return list(map(command_line, creation_commands(node)))
+            return command_lines(read_indexes(node, lambda text: print(f"redraft: {text}", file=sys.stderr)))
     except RefusedError as error:
         print(f"redraft: warning: the search indexes cannot be listed: {error}", file=sys.stderr)
         return []

@@ -21,11 +21,12 @@ from redraft.cli.transfer.early_expiry import ExpiryWatch
 from redraft.cli.transfer.field_commands import FIELD_EXPIRY
 from redraft.cli.transfer.per_shard_queue import PerShardQueue
 from redraft.cli.transfer.replay_pipeline import ReplayPipeline
+from redraft.cli.transfer.search_indexes import command_line
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards, select_database
 from redraft.cli.transfer.target_database import FieldDeadlines
 from redraft.cli.transfer.target_features import ALL_FEATURES, Features
-from redraft.cli.transfer.translation import translate_change
+from redraft.cli.transfer.translation import ALREADY_DONE, translate_change
 from redraft.commands.table import TABLE
 from redraft.errors import CommandError
 from redraft.rdb.formats import Feature
@@ -44,6 +45,10 @@ MULTI_KEY_UNSUPPORTED = (b"JSON.MSET", b"TS.MADD")
 def marker_name(what: bytes) -> bytes:
     """The name of an import's markers. `what` identifies the import: its source and its selection."""
     return b"redraft:import:" + sha256(what).hexdigest()[:16].encode()
+
+
+def _deletes_documents(argv: list[bytes]) -> bool:
+    return argv[0] == b"FT.DROPINDEX" and len(argv) > 2
 
 
 class ChangeApplier:
@@ -70,6 +75,7 @@ class ChangeApplier:
         self._features = features
         self._protected = protected
         self._watch = watch
+        self._notify = notify
         self._connector = connector
         self._selection = selection
         self._matches = selection.matches
@@ -169,6 +175,8 @@ class ChangeApplier:
                 )
             case b"FLUSHDB":
                 return target_db in self._protected
+            case b"FT.DROPINDEX":
+                return _deletes_documents(argv) and 0 in self._protected
             case b"SWAPDB":
                 return any(word.isdigit() and int(word) in self._protected for word in argv[1:])
         return False
@@ -217,6 +225,11 @@ class ChangeApplier:
         ):
             target_databases = self._selection.target_databases() if name == b"FLUSHALL" else [target_db]
             calls = [(position, [b"FLUSHDB"]) for position in target_databases if position is not None]
+        elif name.startswith(b"FT.") and not _deletes_documents(argv):
+            if target_db is not None and self._selection.has_indexes:
+                calls = [(target_db, argv)]
+            elif target_db is not None:
+                self._notify(f"the selection has no search indexes; skipped {command_line(argv)}")
         elif name != b"FLUSHDB" or target_db is not None:
             self._on_refused(argv, "it affects data outside the selection, or several shards at once")
         if calls:
@@ -238,6 +251,9 @@ class ChangeApplier:
         self.databases.add(database)
 
     def _on_refused(self, argv: list[bytes], text: str) -> None:
+        if argv[0] in ALREADY_DONE and ALREADY_DONE[argv[0]] in text:
+            self._notify(f"warning: skipped {command_line(argv)}: {text}")
+            return
         self.failed_count += 1
         if len(self.errors) < MAX_REPORTED_ERRORS:
             shown = " ".join(map(quoted, argv[:SHOWN_WORDS])) + (" …" if len(argv) > SHOWN_WORDS else "")

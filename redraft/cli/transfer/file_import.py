@@ -47,6 +47,7 @@ class FileImport:
         loader = Loader(
             self._connector, shards, existing, self._line, saved.found.keys.total(), saved.part, features, deadlines
         )
+        loader.indexes.write(saved.found.indexes, self._selection)
         if deadlines is not None:
             result = self._import_aof(Shards(self._connector, as_one=True), loader, deadlines)
         else:

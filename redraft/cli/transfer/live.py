@@ -28,7 +28,7 @@ from redraft.cli.transfer.replay import Replay
 from redraft.cli.transfer.replica_link import BacklogLostError, ReplicaLink
 from redraft.cli.transfer.resume_offset import StreamPosition
 from redraft.cli.transfer.scan_source import ScanSource
-from redraft.cli.transfer.search_indexes import command_line, creation_commands
+from redraft.cli.transfer.search_indexes import index_names, read_indexes
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards
 from redraft.cli.transfer.source import Source
@@ -39,6 +39,7 @@ from redraft.commands.postponed_deadlines import FAR_MS
 from redraft.common.plural import counted
 from redraft.errors import UserError
 from redraft.rdb.formats import Feature
+from redraft.resp.quoting import quoted
 
 SHOW_SECONDS = 0.5
 HORIZON_MS = 120_000
@@ -171,7 +172,10 @@ class LiveImport:
             self._features,
             deadlines,
         )
-        self._copy_indexes(loader)
+        if saved.found.indexes:  # unlike FT.INFO, these are complete and as old as the snapshot
+            loader.indexes.write(saved.found.indexes, self._selection)
+        else:
+            self._copy_indexes(loader)
         loader.load(saved.records())
         self._link.copy.unlink()
         return saved.found, report.file_fields(saved) | report.loader_fields(loader)
@@ -201,19 +205,21 @@ class LiveImport:
         return report.snapshot_fields(scanned.found) | report.loader_fields(loader) | self._outcome(evictions)
 
     def _copy_indexes(self, loader: Loader) -> None:
-        if self._selection.database(0) != 0:  # only that database has indexes
-            return
+        selection = self._selection
         try:
             with self._source.connect() as source:
-                commands = creation_commands(source)
+                indexes = [] if selection.database(0) is None else read_indexes(source, self._notify)
+                is_valkey = "valkey_version" in self._source.info("server")  # each of its databases has indexes
+                for number in self._source.key_counts() if is_valkey and not selection.is_partial else ():
+                    if number and selection.database(number) is not None:
+                        source("SELECT", str(number))
+                        loader.indexes.errors += [
+                            f"index {quoted(name)}: it is in database {number}, not 0" for name in index_names(source)
+                        ]
         except RefusedError as error:
             self._notify(f"warning: the source's search indexes, if any, are not copied: {error}")
             return
-        if not self._selection.is_partial:
-            loader.create_indexes(commands)
-        elif commands:
-            lines = "\n".join(map(command_line, commands))
-            self._notify(f"a selection of keys has no search indexes. These commands create them:\n{lines}")
+        loader.indexes.write(indexes, selection)
 
     def _receive_snapshot(self) -> FileSource:
         """Wait for the snapshot and validate it. Raises UserError."""

@@ -10,9 +10,9 @@ from contextlib import closing
 from redraft.cli.common.client import Connector, NodeClient, RefusedError
 from redraft.cli.common.progress import ProgressLine, bar
 from redraft.cli.transfer.deadlines import Deadlines
+from redraft.cli.transfer.index_writer import IndexWriter
 from redraft.cli.transfer.key_writer import DUPLICATE_ERRORS, KeyWriter
 from redraft.cli.transfer.pipeline import FATAL_ERRORS, Batch
-from redraft.cli.transfer.search_indexes import command_line, creation_command
 from redraft.cli.transfer.shards import Shards, select_database
 from redraft.cli.transfer.target import Target
 from redraft.cli.transfer.target_database import TargetDatabase
@@ -61,10 +61,10 @@ class Loader:
         """How many keys existed before and were kept."""
         self.refused = 0
         self.errors: list[str] = []
-        self.indexes: list[bytes] = []
-        """The search indexes that were created."""
         self._connector = connector
         self._control = connector()
+        self.indexes = IndexWriter(self._control, self._notify)
+        """For use before `load`."""
         self.target = Target(shards, self, self._notify)
         self._writer = KeyWriter(
             self.target,
@@ -103,26 +103,6 @@ class Loader:
             self._control.close()
             self._line.clear()
         self.kept += self._writer.kept
-
-    def create_indexes(self, commands: list[list[bytes]]) -> None:
-        """Run FT.CREATE commands. An index that the target already has is kept. Raises UserError."""
-        for argv in commands:
-            try:
-                self._create_index(argv)
-            except RefusedError as error:
-                self.refused += 1
-                self.errors.append(f"index {quoted(argv[1])}: {error}")
-
-    def _create_index(self, argv: list[bytes]) -> None:
-        try:
-            self._control(*argv)
-        except RefusedError as error:
-            if "Index already exists" not in str(error):
-                raise
-            if creation_command(self._control("FT.INFO", argv[1])) != argv:
-                self._notify(f"warning: the target keeps its own index {quoted(argv[1])}, not {command_line(argv)}")
-        else:
-            self.indexes.append(argv[1])
 
     def _load_library(self, library: Library) -> None:
         try:

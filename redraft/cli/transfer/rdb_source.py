@@ -13,7 +13,7 @@ from pathlib import Path
 from redraft.cli.transfer.selection import Selection
 from redraft.common.integers import parse_int64
 from redraft.errors import UserError
-from redraft.rdb import newer, types
+from redraft.rdb import newer, search_module, types
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.file import (
     CHECKSUM_SINCE,
@@ -26,6 +26,7 @@ from redraft.rdb.file import (
     LargeKey,
     Library,
     ModuleMetadata,
+    SearchIndexes,
     UnsupportedKey,
 )
 from redraft.resp.quoting import quoted
@@ -66,6 +67,8 @@ class SourceSummary:
     """The module types whose metadata was skipped."""
     lost: list[tuple[int, bytes]] = field(default_factory=list)
     """The source database and name of each key that was skipped because its value was lost to corruption."""
+    indexes: list[search_module.SourceIndex] | None = field(default_factory=list)
+    """The search indexes in a file; None if their format is unknown."""
 
 
 def unsupported_key(name: bytes, type_name: str) -> str:
@@ -158,6 +161,10 @@ class RdbSource:
                 yield 0, record
             elif isinstance(record, ModuleMetadata):
                 found.modules.add(record.type_name)
+                if record.type_name in (search_module.TYPE_NAME, search_module.VALKEY_TYPE_NAME):
+                    found.indexes = None
+            elif isinstance(record, SearchIndexes):
+                found.indexes = record.indexes
             elif isinstance(record, AuxField) and record.name.startswith(OMITTED):
                 found.omitted[record.name.removeprefix(OMITTED).decode("latin-1")] += parse_int64(record.text) or 0
             elif isinstance(record, AuxField) and record.name in SERVERS:

@@ -47,9 +47,10 @@ def file_fields(saved: FileSource) -> dict[str, Any]:
 def loader_fields(loader: Loader) -> dict[str, Any]:
     """The report fields for the imported keys."""
     return {
-        "brought": loader.keys, "kept": loader.kept, "refused": loader.refused, "errors": loader.errors,
+        "brought": loader.keys, "kept": loader.kept, "refused": loader.refused + len(loader.indexes.errors),
+        "errors": loader.indexes.errors + loader.errors, "index-errors": loader.indexes.errors,
         "seconds": round(loader.seconds, 1), "drops-field-ttls": Feature.FIELD_TTLS not in loader.features,
-        "created-indexes": list(map(quoted, loader.indexes)),
+        "created-indexes": list(map(quoted, loader.indexes.created)),
     }  # fmt: skip
 
 
@@ -113,7 +114,11 @@ def _lines(report: dict[str, Any]) -> Iterator[str]:
             yield f"created search indexes: {', '.join(report['created-indexes'])}"
         if report["kept"]:
             yield f"{counted(report['kept'], 'existing key was', 'existing keys were')} kept"
-        yield from _named(report["refused"], "key was refused", "keys were refused", report["errors"])
+        count = len(left := report.get("index-errors", []))
+        yield from _named(
+            count, "search index or feature was left out", "search indexes or features were left out", left
+        )
+        yield from _named(report["refused"] - count, "key was refused", "keys were refused", report["errors"][count:])
     lost = "lost to corruption at the source"
     yield from _named(report["lost"], f"value was {lost}", f"values were {lost}", report["lost-keys"])
     if report.get("executed"):

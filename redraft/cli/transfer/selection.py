@@ -68,6 +68,11 @@ class Selection:
         return bool(self._matchers or self._slots)
 
     @property
+    def has_indexes(self) -> bool:
+        """Whether search indexes are imported. Only database 0 has them."""
+        return self.database(0) == 0 and not self.is_partial
+
+    @property
     def is_whole(self) -> bool:
         """Whether all keys are selected and no database is remapped."""
         return not self._databases and self.matches is None

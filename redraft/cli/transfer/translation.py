@@ -36,6 +36,15 @@ _STREAM_OPTIONS = {
     b"IDMPAUTO": 2,
 }  # fmt: skip
 """The options of XADD and XTRIM, with their lengths in words."""
+_INDEX_COMMANDS = {
+    b"FT._CREATEIFNX": b"FT.CREATE", b"FT._ALTERIFNX": b"FT.ALTER", b"FT._DROPINDEXIFX": b"FT.DROPINDEX",
+    b"FT._DROPIFX": b"FT.DROPINDEX", b"FT._ALIASADDIFNX": b"FT.ALIASUPDATE", b"FT._ALIASDELIFX": b"FT.ALIASDEL",
+}  # fmt: skip
+ALREADY_DONE = {
+    b"FT.CREATE": "Index already exists", b"FT.ALTER": "Duplicate field", b"FT.DROPINDEX": "Unknown index name",
+    b"FT.ALIASDEL": "Alias does not exist",
+}  # fmt: skip
+"""The errors that a replica ignores, because these commands are logged in conditional forms."""
 
 
 def translate_change(change: Change, features: Features = ALL_FEATURES) -> list[tuple[int, Argv]]:
@@ -47,11 +56,20 @@ def translate(argv: Argv, features: Features = ALL_FEATURES) -> list[Argv]:
     """The commands that have the same effect on the target; none if the command changes nothing that it stores."""
     name = argv[0].upper()
     try:
+        if name.startswith((b"FT.", b"_FT.")):
+            return [_index_command(name.removeprefix(b"_"), argv[1:])]
         if name in _FEATURE_RULES:
             return _FEATURE_RULES[name](argv, features)
         return _RULES[name](argv) if name in _RULES else [argv]
     except (IndexError, ValueError, PayloadError):
         return [argv]
+
+
+def _index_command(name: bytes, arguments: Argv) -> Argv:
+    name = _INDEX_COMMANDS.get(name, name)
+    if name == b"FT.DROPINDEX" and arguments[-1].upper() in (b"_FORCEKEEPDOCS", b"KEEPDOCS"):
+        return [name, arguments[0]]  # the deletions of DD are logged separately
+    return [name, *arguments]
 
 
 def _deadline_ms(option: bytes, amount: bytes) -> bytes:

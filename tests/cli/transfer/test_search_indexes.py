@@ -11,12 +11,13 @@ import redis
 from support.processes import Server
 
 CREATE = (
-    "FT.CREATE bikes ON JSON PREFIX 1 bike: LANGUAGE german STOPWORDS 1 der SCHEMA $.name AS name TEXT WEIGHT 2 NOSTEM "
+    "FT.CREATE bikes ON JSON PREFIX 1 bike: LANGUAGE german STOPWORDS 1 der FILTER @price>1 SCORE_FIELD $.price "
+    "SCHEMA $.name AS name TEXT WEIGHT 2 NOSTEM "
     "$.price AS price NUMERIC SORTABLE $.tags[*] AS tags TAG CASESENSITIVE INDEXMISSING "
-    "$.look AS look VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC COSINE"
+    "$.look AS look VECTOR HNSW 8 EF_RUNTIME 10 TYPE FLOAT32 DIM 2 DISTANCE_METRIC COSINE"
 )
 DOCUMENT = '{"name":"der rote Renner","price":1.5,"tags":["Road"],"look":[1,0]}'
-SEARCH = "FT.SEARCH bikes @tags:{Road} WITHSCORES"
+SEARCH = "FT.SEARCH live @tags:{Road} WITHSCORES"
 
 
 def ask(server, *words):
@@ -30,7 +31,8 @@ def address(server):
 
 @pytest.fixture
 def source(server):
-    ask(server, CREATE)
+    for line in (CREATE, "FT.ALTER bikes SCHEMA ADD $.name AS n NUMERIC", "FT.ALIASADD live bikes"):
+        ask(server, line)
     ask(server, "JSON.SET", "bike:1", "$", DOCUMENT)
     return server
 
@@ -51,7 +53,7 @@ def test_an_export_holds_the_documents_and_prints_the_indexes(source, target, re
     done = redraft("export", "--rdb", tmp_path / "dump.rdb", "-a", address(source))
     assert "with a JSON module" in done.out
     assert redraft("import", tmp_path / "dump.rdb", "-a", address(target)).status == 0
-    assert ask(target, done.out.splitlines()[-1]) == b"OK"
+    assert [ask(target, line) for line in done.out.splitlines()[-3:]] == [b"OK"] * 3
     assert_same(source, target)
 
 

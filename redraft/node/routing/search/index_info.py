@@ -30,6 +30,7 @@ def _vector_options(options: VectorOptions) -> list[tuple[bytes, Any]]:
     if options.algorithm == "HNSW":
         tuning = _HNSW_DEFAULTS | dict(options.tuning)
         pairs += [(b"M", int(float(tuning[b"m"]))), (b"ef_construction", int(float(tuning[b"ef_construction"])))]
+        pairs += [(b"ef_runtime", int(float(tuning[b"ef_runtime"])))] if b"ef_runtime" in tuning else []
     return pairs
 
 
