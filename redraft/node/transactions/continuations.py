@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from redraft.commands.command import Command, Reply
 from redraft.errors import CommandError
+from redraft.node.searches.valkey_clients import for_client, with_client_defaults
 from redraft.node.sessions.session import Session
 from redraft.node.transactions.execution import Execution
 from redraft.node.transactions.prediction.calls import Continuation, Continuing
@@ -36,13 +37,15 @@ class Continuations:
         """Execute a coordinated command. Returns its reply or a `Continuation`."""
         execution.continuing = self._continuing
         try:
-            reply, took_ns = execution.run_step(self._session, command, argv, database)
+            words = with_client_defaults(self._session, command, argv)
+            reply, took_ns = execution.run_step(self._session, command, words, database)
         finally:
             execution.continuing = Continuing.NEVER
         if isinstance(reply, Continuation):
             self.calls.append(_Call(reply, command, argv, took_ns))
         else:
             execution.defer(partial(self._node.stats.recorder.record_speculated, self._session, command, argv, took_ns))
+            reply = for_client(self._session, command, reply)
         return reply
 
     def start(self, repeats: int, on_done: Callable[[], None], repeat: Callable[[], None]) -> None:
@@ -51,6 +54,7 @@ class Continuations:
         started_ns = clock.monotonic_ns()
 
         def on_reply(call: _Call, reply: Reply) -> None:
+            reply = for_client(session, call.command, reply)
             self._replies[call.continuation] = self._reply_limit.fit(session.id, call.command, reply)
             durations_ns[call.continuation] = call.took_ns + clock.monotonic_ns() - started_ns
             if len(self._replies) < len(self.calls):

@@ -13,6 +13,7 @@ from redraft.levels import SEARCH_SNAPSHOTS
 from redraft.node.routing.search.shards import Shards
 from redraft.node.searches.cursors import Cursor
 from redraft.node.searches.service import RunningSearch
+from redraft.node.searches.valkey_clients import needs_valkey_form
 from redraft.node.transactions.prediction.calls import Continuation, Continuing
 from redraft.search.messages import Answer, Load, Needs, Open, Request
 from redraft.search.schema import Schema, schema_of
@@ -51,6 +52,8 @@ class Reading:
         self.session, self.shard_indexes = shards.calls.session, [*shards.calls.all_shards()]
         self._clock, self._started_ns = shards.calls.node.clock, shards.calls.node.clock.monotonic_ns()
         self.level = shards.level
+        may_be_script = shards.calls.continuing is Continuing.NEVER
+        self.has_valkey_form = not may_be_script and needs_valkey_form(self.session, shards.command)
         self._cursors, self._seed = shards.calls.node.searches.cursors, shards.calls.next_seed()
 
     @property
@@ -60,7 +63,7 @@ class Reading:
     @property
     def protocol(self) -> int:
         """The protocol in which results may be encoded in advance, or 0."""
-        return self.session.protocol if self.streams else 0
+        return (2 if self.has_valkey_form else self.session.protocol) if self.streams else 0
 
     def elapsed_ms(self) -> float:
         """The time since the snapshots were taken. Without them it is 0, since all runs of a script must agree."""

@@ -112,6 +112,8 @@ def _search(
     is_sorted_json = reading.schema.is_json and sort_by is not None
     load = Load(returned or [(sort_by, sort_by)] * is_sorted_json, returned is None, query.dialect > 2)
     excerpts = yield from _maybe_excerpts(query, options, reading)
+    if reading.has_valkey_form and returned and rows:  # those clients look for a distance under its own name
+        returned = [*returned, *[(each, each) for each, _ in returned if each in rows[0].distances]]
     results = Results(reading.protocol, reading.search.state.limit_bytes)
     for batch in batches(rows, FETCHED_ROWS if reading.streams else MAX_RESULTS):
         needs_documents = returned is None or any(name not in batch[0].distances for name, _ in returned)

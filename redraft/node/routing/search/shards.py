@@ -61,7 +61,7 @@ class Shards:
     """All shards, during one run of one command."""
 
     def __init__(self, calls: ShardCalls, command: Command, database: int) -> None:
-        self.calls, self.database, self._command = calls, database, command
+        self.calls, self.database, self.command = calls, database, command
 
     def ask(self, request: Request) -> list[Answer]:
         """The answer of each shard."""
@@ -115,7 +115,7 @@ class Shards:
         session, node = self.calls.session, self.calls.node
         if session is None or session.permissions is None:
             return
-        if (prefix := session.permissions.denied_prefix(self._command, definition.prefixes, access)) is not None:
+        if (prefix := session.permissions.denied_prefix(self.command, definition.prefixes, access)) is not None:
             violation = Violation(Reason.KEY, 0, prefix + b"*")
             self.calls.defer(partial(node.policy.access.denials.record, session, violation, "toplevel"))
             raise CommandError(denial_text(violation, session.user, as_redis_8=node.has_redis_8_formats()))

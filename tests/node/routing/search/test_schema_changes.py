@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import shlex
 from contextlib import contextmanager
+from hashlib import sha256
 from unittest import mock
 
+import msgspec
 import pytest
 
 from redraft.levels import SEARCH_SNAPSHOTS
 from redraft.search.index.contents import Index
+from redraft.server.store.image_state import EMPTY_LEDGER, digest_of
+from redraft.shard.shard import FlushPoint
 from support.search import CATALOG, Caller, search_fleet
 from support.search_samples import small_sizes
 from support.shards import finish_moves
@@ -201,3 +205,28 @@ def test_tag_values_are_those_of_the_current_documents(call):
     expected = sorted([b"a-b", b"out door", b"sale", *[b"t%d" % n for n in range(30)]])
     assert call("FT.TAGVALS live tags") == call(script("FT.TAGVALS live tags")) == expected
     assert sorted(call("HELLO 3", "FT.TAGVALS live tags")) == expected
+
+
+def test_an_image_without_aliases_has_the_digest_that_older_versions_compute(ask, client):
+    ask(OTHER)
+    shard = client.world.node.shards[0].shard
+    meta = msgspec.structs.replace(shard.keyspace.meta(), ledger=EMPTY_LEDGER)
+    point, astuple = FlushPoint(shard.applied, meta), msgspec.structs.astuple
+    library = *astuple(meta.library)[:4], {b"other": astuple(meta.library.indexes[b"other"])[:2]}
+    fields = astuple(msgspec.structs.replace(meta, library=library))[:8]
+    older = msgspec.msgpack.encode((shard.applied, fields))
+    assert digest_of(point, iter(()), {}.get)[-1] == sha256(older).hexdigest()
+
+
+def test_valkey_glide_gets_the_replies_of_valkey_search(call):
+    call(
+        "FT.CREATE i ON JSON SCHEMA v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2", """JSON.SET k $ '{"v":[96]}'"""
+    )
+    lines = "FT.SEARCH shop red WITHSCORES", "FT.AGGREGATE shop * LOAD *", "FT.INFO none"
+    expected = str([call(each) for each in lines])
+    call("HELLO 3", "CLIENT SETINFO LIB-NAME GlidePy")
+    assert str([call(each) for each in lines]) == str(call("MULTI", "DEL x", *lines, "EXEC")[1:]) == expected
+    assert call("FT.INFO i")[:2] == [b"index_name", b"i"]
+    assert [call(f"FT.SEARCH shop '-hat red' LIMIT 0 0 {each}") for each in ("", "DIALECT 1")] == [[2], [3]]
+    nearest = "FT.SEARCH i '*=>[KNN 1 @v $v]' PARAMS 2 v a RETURN 3 __v_score AS s"
+    assert call(nearest) == [1, b"k", [b"s", b"1", b"__v_score", b"1"]]
