@@ -103,7 +103,7 @@ def _word(value: Any) -> bytes:
 
 
 def _properties(attribute: list[Any]) -> tuple[dict[bytes, bytes], list[bytes]]:
-    """A field's values by upper-case name, and its flags. valkey-search nests values, and follows a flag with 0 or 1."""
+    """A field's values by upper-case name, and its flags. valkey-search nests values, and gives a flag 0 or 1."""
     rest, values, flags = deque(attribute), {}, []
     while rest:
         name = (word := rest.popleft()).upper()

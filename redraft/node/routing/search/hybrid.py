@@ -19,7 +19,8 @@ from redraft.node.routing.search.shards import Shards, coordinated, reading_lock
 from redraft.node.routing.search.steps import STEP_OPTIONS
 from redraft.resp.reply import Map
 from redraft.search.aggregation import Arrange, Group, Matched, Pipeline, Step
-from redraft.search.messages import Row
+from redraft.search.messages import Needs, Row
+from redraft.search.needs import needs_of
 from redraft.search.numbers import maybe_number
 from redraft.search.ordering import collect, row_order, sorted_rows
 from redraft.search.query_syntax import parse_query
@@ -104,7 +105,7 @@ _OPTIONS = Grammar(
 @coordinated
 def hybrid(shards: Shards, argv: list[bytes]) -> Reply:
     parsed = _Hybrid(argv)
-    return read(shards, plan_of(argv[1], parsed.options, parsed.load), parsed.run)
+    return read(shards, plan_of(argv[1], parsed.options, parsed.load)._replace(needs=parsed.needs()), parsed.run)
 
 
 class _Hybrid:
@@ -152,6 +153,11 @@ class _Hybrid:
             self._steps += [] if ordering and isinstance(ordering[-1], Arrange) else [Arrange()]
         elif any(isinstance(each, Arrange) and each.keys for each in ordering):
             raise CommandError("ERR NOSORT excludes SORTBY")
+
+    def needs(self) -> Needs:
+        text = needs_of(search_of(self._text, options := self.options | {b"dialect": 2}), is_scored=True)
+        nearest = needs_of(search_of(self._nearest, options), is_scored=False)
+        return Needs(text.names + nearest.names, text.all_text or nearest.all_text)
 
     def run(self, reading: Reading) -> Steps[Reply]:
         rows, state = (yield from self._fused(reading)), reading.search.state

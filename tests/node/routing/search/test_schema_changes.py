@@ -132,10 +132,12 @@ def no_builds():
         ("NUMERIC", ["SEARCH live red WITHSCORES", "SEARCH live * RETURN 1 size", "AGGREGATE live * GROUPBY 1 @price"],
          ["SEARCH live -(@size>8) DIALECT 2", "SEARCH live * SORTBY size", "AGGREGATE live * GROUPBY 1 @size"]),
         ("TEXT", ["SEARCH live @name:red SORTBY price", "SEARCH live @tags:{sale}", "TAGVALS live tags"],
-         ["SEARCH live big SORTBY price", "SEARCH live @name:red WITHSCORES"]),
+         ["SEARCH live big SORTBY price", "SEARCH live @name:red WITHSCORES", "SEARCH live * SUMMARIZE"]),
     ],
 )  # fmt: skip
 def test_only_queries_that_depend_on_added_fields_wait_for_them(call, kind, answered, waiting):
+    call("FT.ALTER live SCHEMA ADD v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2", "HSET item:2 v b")
+    answered = [*answered, "HYBRID live SEARCH @tags:{sale} VSIM @v $v PARAMS 2 v a"]
     count, waiters = len(contents(call.fleet)), [Caller(call.fleet) for _ in waiting]
     with no_builds():
         call(f"FT.ALTER live SCHEMA ADD size {kind}")
