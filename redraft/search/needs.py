@@ -55,7 +55,9 @@ def _maybe_needs(request: Request) -> Needs | None:
         case Rank():
             return needs_of(request.search, request.sort_by, is_scored=request.statistics is not None)
         case Fetch():
-            return Needs([]) if request.excerpts is None else needs_of(request.excerpts.search, is_scored=True)
+            if request.excerpts is None:
+                return Needs([])
+            return Needs(needs_of(request.excerpts.search, is_scored=True).names, all_text=True)
         case TagValues():
             return Needs([request.field])
     return None

@@ -33,7 +33,7 @@ from redraft.node.routing.search.reading import Reading, read
 from redraft.node.routing.search.results import Results, attributes
 from redraft.node.routing.search.shards import Shards, coordinated, reading_locks, search_command
 from redraft.search.documents import Cell
-from redraft.search.messages import Excerpts, Fetch, Load, Row, Search, Summary
+from redraft.search.messages import Excerpts, Fetch, Load, Needs, Row, Search, Summary
 from redraft.search.needs import needs_of
 from redraft.search.ordering import collect
 from redraft.search.query_syntax import parse_query
@@ -92,8 +92,10 @@ def search(shards: Shards, argv: list[bytes]) -> Reply:
     returned = [] if b"nocontent" in options or not count else returned
     sorted_by = [(name, name) for name in options.get(b"sortby", ())[:1]]
     plan = plan_of(argv[1], options, Load([*(returned or ()), *sorted_by], returned is None))
-    is_scored = _needs_scores(query, options) or b"highlight" in options or b"summarize" in options
+    is_scored = _needs_scores(query, options)
     needs = needs_of(query, options.get(b"sortby", [None])[0], is_scored=is_scored)
+    if b"highlight" in options or b"summarize" in options:
+        needs = Needs(needs.names, all_text=True)
     return read(shards, plan._replace(needs=needs), partial(_search, query, options, returned))
 
 
