@@ -155,7 +155,7 @@ _JSON = """JSON.SET array $.n {i} | JSON.SET object $.new{i} 1 | JSON.MSET array
     | JSON.ARRAPPEND array $.all 1 | JSON.ARRPOP array $.all"""
 _SEARCH = """FT.SEARCH index w7 | FT.SEARCH index @tag:{{t7}} | FT.SEARCH index '@number:[7 9]' SORTBY number
     | FT.SEARCH index 'all w7' | FT.AGGREGATE index w7 LOAD 1 @number | HSET doc:7 number 7.{i} ; FT.SEARCH index w7
-    | FT.ALIASADD a{i} index | FT.ALIASUPDATE a index | [FT.ALIASUPDATE a index] ; FT.ALIASDEL a
+    | FT.ALIASADD a{i} index | FT.ALIASUPDATE a index | FT.ALIASUPDATE a index ; FT.ALIASDEL a
     | FT.EXPLAIN index w7 | FT.EXPLAINCLI index w7
     | FT._LIST | FT.INFO index | FT.AGGREGATE index * LOAD 1 @tag WITHCURSOR COUNT 2 ; FT.CURSOR READ index {cursor}
     | FT.AGGREGATE index * LOAD 1 @tag WITHCURSOR COUNT 2 ; FT.CURSOR DEL index {cursor}"""
@@ -310,10 +310,10 @@ LINEAR = {
         | JSON.ARRINDEX array $.all -1 | JSON.ARRINSERT array $.all 0 1 | JSON.ARRPOP array $.all 0
         | JSON.ARRTRIM array $.all 1 -2 | JSON.NUMINCRBY object $.* 1 | JSON.DEBUG MEMORY object""",
     "search": """FT.SEARCH index all | FT.SEARCH index * SORTBY number
-        | [FT.CREATE other PREFIX 1 doc: SCHEMA word TEXT v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2]
-        ; FT.HYBRID other SEARCH all VSIM @v $v PARAMS 2 v a ; [FT.DROPINDEX other]
+        | FT.CREATE other PREFIX 1 doc: SCHEMA word TEXT v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2
+        ; [FT.HYBRID other SEARCH all VSIM @v $v PARAMS 2 v a] ; FT.DROPINDEX other
         | FT.AGGREGATE index * GROUPBY 1 @tag REDUCE COUNT 0 | FT.TAGVALS index tag
-        | [FT.CREATE other PREFIX 1 doc: SCHEMA tag TAG] ; FT.ALTER other SCHEMA ADD word TEXT ; [FT.DROPINDEX other]
+        | FT.CREATE other PREFIX 1 doc: SCHEMA tag TAG ; [FT.ALTER other SCHEMA ADD word TEXT] ; FT.DROPINDEX other
         | [FT.CREATE other PREFIX 1 doc: SCHEMA tag TAG] ; FT.DROPINDEX other
         | FT.CREATE other PREFIX 1 doc: SCHEMA tag TAG ; FT.DROPINDEX other""",
     "server": """DEBUG DIGEST | REDRAFT DIGEST | REDRAFT SLOT-KEYS 7 9 | DEBUG RELOAD | DEBUG LOADAOF
