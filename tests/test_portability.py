@@ -72,6 +72,7 @@ REVIEWED = {
         "search/functions.py": "calendar datetime", "search/unicode.py": ".isalpha",
     },
     "Capped in pyproject.toml": {"search/words.py": "Stemmer", "values/json/path.py": "re2"},
+    "Local files, which name the versions that they depend on": {"search/index/encoding.py": "Stemmer numpy"},
     "The grammar decides the result": {"common/text_parser.py": "lark"},
     "The matrix product only preselects, and distances take IEEE operations in a fixed order": {
         "search/vectors.py": "numpy", "search/neighbours.py": "numpy",

@@ -19,6 +19,7 @@ from redraft.node.peers.clock_offsets import ClockOffsets
 from redraft.node.peers.dialer import NodeDialer
 from redraft.node.peers.fencing import Fencing
 from redraft.node.peers.inbound import InboundLinks
+from redraft.node.peers.index_builds import IndexBuilds
 from redraft.node.peers.members import Members
 from redraft.node.peers.metadata_proposals import MetadataProposals
 from redraft.node.peers.outcome_inquiries import OutcomeInquiries
@@ -75,6 +76,7 @@ class NetworkComponents:
         self.state_loss = StateLossDetector(node, self.members, peers)
         self.clock_offsets = new_clock_offsets(node, self.members)
         self.slow_nodes = SlowNodes(node, jobs, self.queries, self.peer_sync)
+        self.index_builds = IndexBuilds(self.queries, self.peer_sync)
         self.proposals = MetadataProposals(node.config, peers, node.running, node.random, node.scheduler)
 
 

@@ -59,9 +59,14 @@ def flush_at_stop(node: Node) -> None:
     """Flush the shards of a node that has stopped serving. After SHUTDOWN NOSAVE, flush only those whose log has a gap,
     which would otherwise make the next start fail. Raises StorageError."""
     request = node.shutdown_requested
+    flushed = node.shards if request is None or request.flush else []
+    for shard_ctx in flushed:
+        shard_ctx.index_saver.is_stopping = True
     try:
-        for shard_ctx in node.shards if request is None or request.flush else []:
+        for shard_ctx in flushed:
             shard_ctx.flusher.run_to_end()
+        for shard_ctx in flushed:
+            shard_ctx.index_saver.save_at_stop()
     except DiskFullError:
         _close_log_gaps(node)  # those flushes may still fit
         raise

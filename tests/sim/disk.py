@@ -31,6 +31,7 @@ from redraft.values.pages.store import PAGE_PREFIX
 from sim.full_disks import DiskSpace
 from sim.log_store import SimGroupLog
 from sim.stored_values import records_of
+from support.index_files import FaultyIndexFiles
 from support.memory_log import MemoryStorage
 from support.pages import check_pages
 
@@ -100,6 +101,8 @@ class Disk:
         """The logs as the process sees them."""
         self.durable = {group: MemoryStorage() for group in groups}
         self.images = {group: Image(group=group) for group in groups if group != METADATA_GROUP}
+        self.index_files: dict[GroupId, FaultyIndexFiles] = {}
+        """`copy` leaves them out, so that an old image meets newer files."""
         self._unsynced: list[Operation] = []
         self.fails = False
         """Whether every write and fsync fails from now on."""
@@ -269,7 +272,8 @@ class SimShardStorage:
         """Whether reading the record under an image key fails in this process."""
         self.missing_page: bytes | None = None
         """The image key of a page that this process does not find, although all checksums are right."""
-        self.load_error = ""
+        self.load_error = self.loaded_stamp = ""
+        self.index_files = disk.index_files.setdefault(group, FaultyIndexFiles(f"{disk.born_ns}/{group}"))
         self._damage_stops_flushes = False
         self._damage_is_found = False
 
@@ -323,6 +327,7 @@ class SimShardStorage:
                 f"the image is at index {index}, but the log covers {log.first_index()} to {log.last_index()}"
             )
         self.load_error = WAS_DISCARDED if image.is_discarded else ""
+        self.loaded_stamp = image.point.stamp if image.point else ""
         return image.load(cache_bytes=cache_bytes)
 
     def read(self, image_key: bytes) -> bytes | None:

@@ -34,6 +34,7 @@ from redraft.node.lifecycle import begin_to_serve, flush_at_stop
 from redraft.node.loop.raft_timing import raft_config
 from redraft.node.node import Node
 from redraft.node.peers.inbound import IncomingLink
+from redraft.node.replica.saved_indexes import restore_indexes
 from redraft.node.sessions.session import Session
 from redraft.node.shards.context import Factories, ShardContext, Stored
 from redraft.node.shards.ready_loop import Persist
@@ -388,6 +389,7 @@ class Machine:
         shards = {}
         for group, storage in self.storages.items():
             loaded = storage.load(cache_bytes=cache_bytes)
+            restore_indexes(group, loaded[0], storage)
             shards[group] = Stored(loaded, storage)
             cache_bytes -= loaded[0].resident_bytes()
         return shards

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from redraft.cli.main import main
+from redraft.server.store.image_state import point_of
 from redraft.storage.image import ImageWriter
 from redraft.storage.sst.table import Table
 from support.sst_damage import HARMLESS, damage
@@ -273,3 +274,12 @@ def test_every_wrong_key_is_listed(start: Start, monkeypatch: pytest.MonkeyPatch
     assert case.wrong() <= case.listed() | case.listed("unverified")
     is_loss_reported = any(text in report for text in ("lost: ", "unverified: ", "may be outdated: "))
     assert is_loss_reported or case.contents() == case.expected
+
+
+def test_a_repaired_image_has_no_saved_search_indexes(start: Start) -> None:
+    case = start()
+    case.node.node.shards[0].flusher.new_stamp = lambda: "saved"
+    file = case.flush("SET old1 changed")
+    assert point_of(case.image, case.node.image.meta()).stamp == "saved"
+    case.repair(file, "missing")
+    assert point_of(case.image, case.node.image.meta()).stamp == ""

@@ -24,6 +24,7 @@ from redraft.node.base.jobs import Job
 from redraft.node.lifecycle import begin_to_serve
 from redraft.node.node import Node
 from redraft.node.replica.flush.storage import ImageDigest
+from redraft.node.replica.saved_indexes import restore_indexes
 from redraft.node.sessions.session import Session
 from redraft.node.shards.context import Stored
 from redraft.node.shards.ready_loop import Persist
@@ -32,6 +33,7 @@ from redraft.shard.shard import AppliedPoint, FlushPoint
 from redraft.values import codec
 from redraft.values.paged import header
 from redraft.values.pages.store import PAGE_PREFIX, PageStore
+from support.index_files import MemoryIndexFiles
 from support.memory_log import MemoryStorage
 from support.newer import commands_of
 from support.processes import NOTHING, ReplyError, as_bytes
@@ -69,7 +71,8 @@ class DictStorage:
     def __init__(self, log: MemoryStorage) -> None:
         self.records: dict[bytes, bytes] = {}
         self.point: FlushPoint | None = None
-        self.load_error = ""
+        self.load_error = self.loaded_stamp = ""
+        self.index_files = MemoryIndexFiles()
         self.prepared: tuple[dict[bytes, bytes], FlushPoint | None] = ({}, None)
         self.log = log
 
@@ -148,6 +151,7 @@ class DictStorage:
         """Load the keyspace from the image."""
         if self.point is None:
             return Keyspace(), AppliedPoint()
+        self.loaded_stamp = self.point.stamp
         return Keyspace.load(
             self.point.keyspace, sorted(self.records.items()), cache_bytes=cache_bytes
         ), self.point.applied
@@ -300,6 +304,8 @@ class World:
     def _add_groups(self, images: dict[GroupId, DictStorage]) -> None:
         logs = {METADATA_GROUP: self.config_log, **{group: image.log for group, image in images.items()}}
         shards = {group: Stored(image.load(), image) for group, image in images.items()}
+        for group, (loaded, image) in shards.items():
+            restore_indexes(group, loaded[0], image)
         self.node = Node(
             self.settings,
             self.clock,

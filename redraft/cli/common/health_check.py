@@ -171,8 +171,9 @@ def check_node(node: NodeClient, *, needs_all_shards: bool = True) -> HealthRepo
 
 def _external_problems(member: MemberStatus, status: Row) -> list[str]:
     """Describe the problems of one node that its restart would not solve."""
-    name, slow, warning = f"node {member.id} at {member.address}", slow_problem(member), status.get("access-warning")
-    return ([f"{name} {slow}"] if slow else []) + ([f"{name}: {warning}"] if warning else [])
+    name, slow = f"node {member.id} at {member.address}", slow_problem(member)
+    reported = filter(None, map(status.get, ("access-warning", "indexing-problem")))
+    return ([f"{name} {slow}"] if slow else []) + [f"{name}: {each}" for each in reported]
 
 
 def _row(known: MemberStatus, probe: Probe) -> Row:

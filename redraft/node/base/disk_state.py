@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from redraft.ids import NodeId
+from redraft.node.base.events import Event
 from redraft.raft.messages import Entry
 
 AMPLE_BYTES = 1 << 60
@@ -25,6 +26,7 @@ class DiskState:
         """This process's share of the free space."""
         self.is_short = False
         """Whether all reclaimable space is needed now."""
+        self.became_short: Event[[]] = Event()
         self.can_reclaim = False
         """Whether the stores may have garbage."""
         self.reclaim_round = 0

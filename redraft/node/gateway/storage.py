@@ -15,10 +15,22 @@ from redraft.raft.messages import ConfState, HardState, SnapshotMeta
 from redraft.shard.shard import AppliedPoint
 
 
+def _refuse(*args: object, **kwargs: object) -> NoReturn:
+    raise StorageError("a gateway stores no data")
+
+
+class _NoIndexFiles:
+    def names(self) -> list[str]:
+        return []
+
+    read = write = retain = _refuse
+
+
 class NoImage:
     """The `ShardStorage` of a shard that never gets a replica."""
 
-    load_error = ""
+    load_error = loaded_stamp = ""
+    index_files = _NoIndexFiles()
 
     def shared_files(self) -> set[tuple[int, int]]:
         """There are no files."""
@@ -27,9 +39,6 @@ class NoImage:
     def log_bytes(self, after: int, last: int) -> int:
         """There are no entries."""
         return 0
-
-    def _refuse(self, *args: object, **kwargs: object) -> NoReturn:
-        raise StorageError("a gateway stores no data")
 
     load = read = read_all = writer = new_image = compact_log = drop_log = digest = _refuse
     install = replace_image = mark_corrupt = record_losses = preserve_image = clear = _refuse

@@ -171,7 +171,9 @@ class DiskQuota:
         if disk.has_refused:
             disk.has_refused, self._refused_until_ms = False, now_ms + REFUSED_MS
         failures = max([each.flusher.failures for each in self._unflushed], default=0)
-        disk.is_short = is_tight or failures > 0 or now_ms < self._refused_until_ms
+        was_short, disk.is_short = disk.is_short, is_tight or failures > 0 or now_ms < self._refused_until_ms
+        if disk.is_short and not was_short:
+            disk.became_short.emit()
         can_free = needs.can_reclaim or not all(map(_IS_BLOCKED, self._unflushed))
         disk.is_full = is_lacking and (
             disk.is_full or self._is_exhausted or is_overdue or not (can_free or self._quiesced)

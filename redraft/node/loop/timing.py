@@ -45,8 +45,10 @@ class TimingComponents:
             self.heartbeats.tick(now_ms, [METADATA_GROUP, *map(_GROUP, node.ticked)], is_minor=is_minor)
             for raft in (node.config.raft, *map(_RAFT, node.ticking)):
                 if not raft.is_parked:
-                    raft.delays_campaign = network.slow_nodes.is_slow or (
-                        network.clock_offsets.is_skewed and raft is not node.config.raft
+                    raft.delays_campaign = (
+                        network.slow_nodes.is_slow
+                        or raft in network.index_builds.late_campaigners
+                        or (network.clock_offsets.is_skewed and raft is not node.config.raft)
                     )
                     if raft.tick(now_ms, may_skip_heartbeat=is_minor):
                         raft.on_input()

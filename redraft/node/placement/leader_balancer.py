@@ -96,7 +96,8 @@ class LeaderBalancer:
         """Transfer a shard to its preferred leader, if that node has caught up and is fit to lead."""
         raft = shard_ctx.shard.raft
         preferred = self.preferred_leaders().get(shard_ctx.shard.group, raft.id)
-        if preferred == raft.id or self._is_unfit(preferred):
+        is_building = preferred in self._node.network.index_builds.peers(shard_ctx.shard.group)
+        if preferred == raft.id or is_building or self._is_unfit(preferred):
             return
         if not any(
             transferee == preferred and match >= raft.commit_index

@@ -1,14 +1,22 @@
-"""Builds a replica's search indexes, reindexes their stale keys and merges their segments, in time slices."""
+"""Builds a replica's search indexes, reindexes their stale keys and merges their segments, in time slices.
+
+The indexes that a replica has when it catches up after a start, or installs a snapshot, are *awaited* until they are
+first up to date or lack memory. Only those of a start delay the node's readiness.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
+from redraft.ids import NO_NODE
 from redraft.keyspace.cold.store import ColdReadError
+from redraft.keyspace.indexes import Definition
 from redraft.node.base.slot_map import shard_index_of
-from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
+from redraft.node.replica.saved_indexes import IndexSaver
 from redraft.node.searches.snapshots import Snapshots
 from redraft.shard.shard import Shard
 
@@ -25,12 +33,47 @@ class Indexer:
     """The background task that maintains one replica's indexes."""
 
     def __init__(
-        self, node: NodeState[ShardState], shard: Shard, lacks_memory: Callable[[], bool], snapshots: Snapshots
+        self,
+        node: NodeCore[ShardState],
+        shard: Shard,
+        lacks_memory: Callable[[], bool],
+        snapshots: Snapshots,
+        saver: IndexSaver,
+        lag_entries: Callable[[], int],
     ) -> None:
-        self._snapshots = snapshots
+        self._snapshots, self._saver, self._lag_entries = snapshots, saver, lag_entries
         self._node, self._shard, self._lacks_memory = node, shard, lacks_memory
-        self.schedule = node.scheduler.background.task(self.step, self.has_work)
+        self.schedule = saver.wake = node.scheduler.background.task(self.step, self.has_work)
         node.limits_changed.subscribe(lambda: shard.keyspace.library.indexes and self.schedule())
+        self.awaited: set[Definition] = set()
+        self.is_starting = self._is_catching_up = node.loading
+        self._goal: tuple[int, int] | None = None
+        """The term and the commit index of the first leader that it heard from."""
+        self.is_watching = True
+        """Whether `on_changed` must be called even without indexes."""
+        self._had_indexes = bool(shard.keyspace.library.indexes)
+
+    def on_changed(self) -> None:
+        """Follow applied entries or a new leader."""
+        if self._is_catching_up:
+            self.await_all()
+            self._is_catching_up = not self._has_caught_up()
+            self.is_starting = self._is_catching_up or bool(self.awaited)
+        has_indexes = bool(self._shard.keyspace.library.indexes)
+        if has_indexes or self._had_indexes:
+            self.schedule()
+        self._had_indexes, self.is_watching = has_indexes, has_indexes or self._is_catching_up
+
+    def _has_caught_up(self) -> bool:
+        raft, applied = self._shard.raft, self._shard.applied
+        if raft.leader_id == NO_NODE:
+            return False
+        self._goal = self._goal or (raft.term, max(raft.commit_index, applied.index + self._lag_entries()))
+        return not raft.conf.has(raft.id) or (applied.term >= self._goal[0] and applied.index >= self._goal[1])
+
+    def await_all(self) -> None:
+        """Await the indexes that are defined now."""
+        self.awaited = {each.without_aliases() for each in self._shard.keyspace.library.indexes.values()}
 
     def _behind(self) -> list[Index]:
         """The indexes that can make progress, with the smallest backlog first."""
@@ -52,7 +95,27 @@ class Indexer:
 
     def step(self) -> None:
         """Do one tick's work."""
-        self._node.routing_needed.emit()  # before a read-only script searches
+        if self._shard.keyspace.library.indexes:
+            self._node.routing_needed.emit()  # before a read-only script searches
+        self._run_slice()
+        if not self._shard.raft.is_halted:
+            self._update_status()
+            self._saver.save_if_due()
+
+    def _update_status(self) -> None:
+        shard, builds = self._shard, self._node.network.index_builds
+        indexes = {name[0]: cast("Index", each) for name, each in shard.keyspace.indexes.contents.items()}
+        self.awaited &= {name for name, each in indexes.items() if each.is_behind and not each.lacks_memory}
+        self.is_starting &= self._is_catching_up or bool(self.awaited)
+        builds.report(
+            shard.group, is_building=bool(self.awaited) or not all(each.is_built for each in indexes.values())
+        )
+        if self.awaited:
+            builds.late_campaigners.add(shard.raft)
+        else:
+            builds.late_campaigners.discard(shard.raft)
+
+    def _run_slice(self) -> None:
         indexes, monotonic_ns = self._shard.keyspace.indexes, self._node.clock.monotonic_ns
         written, indexes.marks = indexes.marks, 0
         if indexes.searches:
@@ -61,7 +124,7 @@ class Indexer:
             return
         with suppress(ColdReadError):  # the replica has halted
             for index in behind:
-                if index.is_awaited or len(index.stale) > MAX_STALE_KEYS:
+                if self.awaited or index.is_awaited or len(index.stale) > MAX_STALE_KEYS:
                     goal = index.reindexed + written
                     while index.reindexed < goal and index.stale and not index.lacks_memory:
                         index.step()

@@ -248,14 +248,17 @@ class Leadership:
 
     def resign(self, avoiding: Collection[NodeId] = (), preferring: NodeId = NO_NODE) -> None:
         """Transfer this shard and the metadata group, if this node leads them, to the best candidate."""
+        if preferring in self._node.network.index_builds.peers(self._shard.group):
+            preferring = NO_NODE
         for raft in (self._shard.raft, self._node.config.raft):
             if candidates := [peer for _, peer in self.transfer_candidates(raft) if peer not in avoiding]:
                 with suppress(RaftError):
                     self.transfer_leadership(raft, preferring if preferring in candidates else candidates[0])
 
     def transfer_candidates(self, raft: RaftNode) -> list[tuple[int, NodeId]]:
-        """The candidates for a leadership transfer, as (match index, id): the most up-to-date first, and slow nodes
-        last. Members that are leaving the group or the cluster are excluded, because they would transfer it back."""
+        """The candidates for a leadership transfer, as (match index, id): the most up-to-date first, and nodes that
+        are slow or building a search index last. Members that are leaving the group or the cluster are excluded,
+        because they would transfer it back."""
         leader = raft.leader
         if leader is None:
             return []
@@ -275,7 +278,8 @@ class Leadership:
             and self._peers.linked(node)
         ]
         slow = self._node.network.slow_nodes.causes
-        return sorted(candidates, key=lambda each: (each[1] not in slow, each), reverse=True)
+        building = self._node.network.index_builds.peers(self._shard.group)
+        return sorted(candidates, key=lambda each: (each[1] not in slow, each[1] not in building, each), reverse=True)
 
     def _on_leader_changed(self, before: NodeId, term: Term) -> None:
         self.changed.emit()

@@ -24,6 +24,7 @@ from redraft.node.replica.flush.idle_flush import IdleFlush
 from redraft.node.replica.flush.replica_repair import ReplicaRepair
 from redraft.node.replica.flush.storage import ShardStorage
 from redraft.node.replica.indexer import Indexer
+from redraft.node.replica.saved_indexes import IndexSaver
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.services import NodeServices
@@ -84,7 +85,15 @@ class ShardContext(ShardDispatch):
         )
         self.lifecycle = ReplicaLifecycle(node, self, self.delivery, self.repair, storage)
         self.ready_loop = ReadyLoop(node, self, self.delivery, self.lifecycle, self.repair, self.reads, self.forwarder)
-        self.indexer = Indexer(node, shard, lambda: node.memory.guard.is_full, node.searches.snapshots)
+        self.index_saver = IndexSaver(node, shard, self.flusher, storage)
+        self.indexer = Indexer(
+            node,
+            shard,
+            lambda: node.memory.guard.is_full,
+            node.searches.snapshots,
+            self.index_saver,
+            self.reads.lag_entries,
+        )
         self._key_sorter = node.storage.key_sorter
         self._schedule_tick = node.scheduler.raft_tick.task(self._tick)
         self._idle_flush = IdleFlush(node, shard, self.flusher)
@@ -118,6 +127,8 @@ class ShardContext(ShardDispatch):
         self.shard.raft.on_wake_needed = self.activate
         self.shard.speculator.quota = self.quota
         self.shard.speculator.on_indexes_changed = self.indexer.schedule
+        leadership.changed.subscribe(self.indexer.on_changed)
+        self.flusher.installed.subscribe(self.indexer.await_all)
         self.scripts.follow(self.shard)
 
     def _on_logged(self, batch: Batch, argv: list[bytes], database: int) -> None:
@@ -160,8 +171,8 @@ class ShardContext(ShardDispatch):
             self.active_expiry.watch()
         if self.shard not in self._key_sorter.changed:
             self._key_sorter.add(self.shard, self.flusher)
-        if self.shard.keyspace.library.indexes:
-            self.indexer.schedule()
+        if self.shard.keyspace.library.indexes or self.indexer.is_watching:
+            self.indexer.on_changed()
 
     def refresh(self) -> None:
         """Update the cached time and quota."""

@@ -24,7 +24,7 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.node.node import Node
 from redraft.node.shards.context import ShardContext
 from redraft.node.status.members import member_statuses, peer_positions
-from redraft.node.status.readiness import FREE_PERCENT
+from redraft.node.status.readiness import FREE_PERCENT, indexing_problem
 from redraft.node.status.transactions import MAX_UNDECIDED_MS, oldest_undecided_ms
 from redraft.node.transport.queries import QueryKind
 
@@ -162,6 +162,8 @@ def _problems(node: Node) -> Iterator[str]:
         yield f"unrepaired corruption in {', '.join(sorted(node.storage.integrity.unrepaired))}"
     if warning := node.user_service.passwords.warning:
         yield warning
+    if problem := indexing_problem(node):
+        yield problem
     if node.network.clock_offsets.is_skewed:
         yield "its clock is out of sync"
     if (free := node.process.disk_free_percent()) < FREE_PERCENT or node.disk.is_full:

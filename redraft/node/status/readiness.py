@@ -1,7 +1,7 @@
 """Readiness (`/readyz`), which a node decides from its own state.
 
 Followers count as ready, since they forward commands or serve reads locally. A node is not ready while it is loading,
-shutting down, without a leader or lagging far behind.
+shutting down, without a leader, lagging far behind, or building the search indexes that it started with.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ _CORRUPT = (
     "have corrupt replicas and are waiting for snapshots",
 )
 _INSTALLING = ("is installing a snapshot", "are installing snapshots")
+_INDEXING = ("is rebuilding its search indexes", "are rebuilding their search indexes")
 _LAGGING = ("is behind by {lag} entries", "are behind by up to {lag} entries")
 
 
@@ -134,4 +135,12 @@ def _shard_problem(node: Node, shard_ctx: ShardContext) -> tuple[str, str] | Non
         return _CORRUPT
     if shard_ctx.prepared_snapshot is not None:
         return _INSTALLING
-    return _LAGGING if local_lag(shard_ctx) > MAX_LAG_ENTRIES and shard_ctx.shard.is_held else None
+    if local_lag(shard_ctx) > MAX_LAG_ENTRIES and shard_ctx.shard.is_held:
+        return _LAGGING
+    return _INDEXING if shard_ctx.indexer.is_starting and shard_ctx.indexer.awaited else None
+
+
+def indexing_problem(node: Node) -> str:
+    """Describe the indexes that are being rebuilt after a start or a snapshot; empty if there are none."""
+    groups = [each.shard.group for each in node.listed_shards() if each.indexer.awaited and each.shard.is_held]
+    return f"it is rebuilding the search indexes of {name_shards(groups)}" if groups else ""

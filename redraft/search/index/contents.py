@@ -11,9 +11,9 @@ or in the draft.
 from __future__ import annotations
 
 from bisect import bisect_left
-from itertools import islice, takewhile
+from itertools import filterfalse, islice, takewhile
 from operator import attrgetter
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 from sortedcontainers import SortedList
@@ -30,7 +30,7 @@ from redraft.search.index.layouts import FINGERPRINT, layouts_of
 from redraft.search.index.old_values import OldValues
 from redraft.search.index.segments import Draft, Segment, choose_merge, combine, fullness, is_sparse
 from redraft.search.schema import schema_of
-from redraft.search.work import STEP_WORK, Work
+from redraft.search.work import STEP_WORK, Work, finish
 
 DOCUMENT_BYTES = 70
 SCANNED_KEYS = 128
@@ -43,6 +43,17 @@ TINY, SMALL = 1 / 2048, 1 / 128
 
 _NUMBER = attrgetter("number")
 _encode = msgspec.msgpack.Encoder(enc_hook=lambda vector: vector.tobytes()).encode
+
+
+class Backlog(NamedTuple):
+    """How an index's sealed segments differ from the database."""
+
+    keys: list[bytes]
+    """Includes all of their documents that are outdated."""
+    is_complete: bool
+    """Whether it also includes all that they lack."""
+    expired_by_ms: int
+    """No hash field with a later deadline was left out as expired."""
 
 
 class Index:
@@ -120,6 +131,41 @@ class Index:
     def __contains__(self, key: bytes) -> bool:
         return key in self._drafts_of[hash(key) % PARTITIONS]
 
+    # Saving and restoring.
+
+    def seal(self) -> None:
+        """Put all indexed documents into sealed segments, at once."""
+        self.close_draft()
+        for each in self.segments:
+            finish(each.seal())
+
+    def backlog(self) -> Backlog:
+        """What `adopt` needs besides the sealed segments."""
+        is_complete = self.is_built and all(each.is_sealed for each in self.segments)
+        keys = [*self.stale, *self._draft.positions] if is_complete else [*self._outdated]
+        return Backlog(keys, is_complete, self._periods.last_start_ms())
+
+    def adopt(self, segments: list[Segment], backlog: Backlog) -> None:
+        """Fill a new index with segments that are numbered from 1, at once."""
+        drafts_of = self._drafts_of
+        for segment in segments:
+            for key in filterfalse({*segment.deleted}.__contains__, segment.table.keys):
+                drafts_of[hash(key) % PARTITIONS][key] = segment.number
+        self.segments, self._draft_number, self.size = segments, 1 + len(segments), sum(map(len, drafts_of))
+        self._on_segments_changed()
+        for key in backlog.keys:
+            self.mark(key)
+        if backlog.is_complete:
+            self.is_built, self._unscanned = True, []
+        self.time_ms = backlog.expired_by_ms
+        for key, first_ms in dict(self.database.field_deadlines.firsts).items():
+            if not key.startswith(self.prefixes):
+                continue
+            if first_ms <= self.time_ms:
+                self.mark(key)
+            else:
+                self._periods.add(key, [first_ms], self.time_ms)
+
     # Following the keys.
 
     def mark(self, key: bytes) -> None:
@@ -153,7 +199,7 @@ class Index:
         return work
 
     def _scan(self) -> float:
-        """Mark the next keys stale."""
+        """Mark the next keys stale, unless they are indexed."""
         order, prefix = self.database.order, self._unscanned[-1]
         if len(order.runs) > 2:
             order.index_pending(SORTED_KEYS)
@@ -162,7 +208,7 @@ class Index:
             prefix if self._scanned_to is None else self._scanned_to, after=self._scanned_to is not None
         )
         keys = list(takewhile(lambda key: key.startswith(prefix), islice(following, SCANNED_KEYS)))
-        self.stale.update(keys)
+        self.stale.update(filterfalse(self.__contains__, keys))
         self._scanned_to = keys[-1] if len(keys) == SCANNED_KEYS else None
         if self._scanned_to is None:
             self._unscanned.pop()
@@ -349,6 +395,9 @@ class _Periods:
         start, end = self.by_key.pop(key)
         self._starts.remove((start, key))
         self._ends.remove((end, key))
+
+    def last_start_ms(self) -> int:
+        return self._starts[-1][0] if self._starts else 0
 
     def not_covering(self, now_ms: int, count: int) -> list[bytes]:
         """Some keys whose period excludes a time. An earlier search may have had a later one."""

@@ -62,8 +62,10 @@ class Segment:
     """Documents that can only be deleted. It is *sealed* once its `table` is built, by whoever needs that first."""
 
     table: Table
+    file_name = ""
+    """That of the saved table, once a saved state refers to it."""
 
-    def __init__(self, number: int, size: int, size_bytes: int, building: Steps[Table]) -> None:
+    def __init__(self, number: int, size: int, size_bytes: int, building: Steps[Table] | None) -> None:
         self.number = number
         """That of the last draft that it includes."""
         self.size, self.size_bytes = size, size_bytes

@@ -224,6 +224,7 @@ def copy_image(
             writer.put(record.key, record.value)
     for number, page in pages.kept_pages():
         writer.put(page_key(number), page)
+    point = replace(point, stamp="")  # the saved indexes may have other documents
     writer.finish(replace(point, keyspace=replace(point.keyspace, has_pages=True)) if pages.whole else point)
     return keys, lost
 

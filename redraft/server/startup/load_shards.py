@@ -14,10 +14,12 @@ from contextlib import suppress
 from redraft.config.settings import Settings
 from redraft.ids import GroupId
 from redraft.keyspace.cache.value_cache import budget_bytes
+from redraft.node.replica.saved_indexes import restore_indexes
 from redraft.node.shards.context import Stored
 from redraft.server.store.shard_storage import DiskShardStorage
 from redraft.server.system import capacity, gc_control
 from redraft.server.system.allocator import release_free_memory
+from redraft.storage.sizes import bytes_of_files
 
 log = logging.getLogger("redraft.server")
 
@@ -33,7 +35,7 @@ class _LowMemoryError(Exception):
 
 
 def load_shards(settings: Settings, storages: Mapping[GroupId, DiskShardStorage]) -> dict[GroupId, Stored]:
-    """Load every image. Raises CorruptDataError."""
+    """Load every image and its search indexes. Raises CorruptDataError."""
     capacity_bytes = min(settings.memory_capacity or capacity.machine_bytes(), capacity.address_space_bytes())
     cache_bytes = budget_bytes(settings.value_cache_size, capacity_bytes)
     with gc_control.gc_suspended():
@@ -61,10 +63,14 @@ def _load(storages: Mapping[GroupId, DiskShardStorage], cache_bytes: int, capaci
             log.info("loading: %d keys", logged_keys)
         check_memory()
 
+    def fits(size_bytes: int) -> bool:
+        return capacity.free_bytes(capacity_bytes) - size_bytes >= needed_bytes
+
     shards, left_bytes = {}, cache_bytes
+    index_bytes = sum([bytes_of_files(each.index_files.path) for each in storages.values()])
     for group, storage in storages.items():
         logged_keys = 0
-        spare_bytes = max(0, capacity.free_bytes(capacity_bytes) - capacity_bytes // 2)
+        spare_bytes = max(0, capacity.free_bytes(capacity_bytes) - capacity_bytes // 2 - index_bytes)
         may_have_values = may_have_values or min(left_bytes, spare_bytes) > 0
         loaded = storage.load_at_startup(on_progress, cache_bytes=min(left_bytes, spare_bytes))
         shards[group] = Stored(loaded, storage)
@@ -75,4 +81,6 @@ def _load(storages: Mapping[GroupId, DiskShardStorage], cache_bytes: int, capaci
             release_free_memory()  # the image's read buffers
         if left_bytes < cache_bytes:
             check_memory()
+    for group, (loaded, _) in shards.items():
+        restore_indexes(group, loaded[0], storages[group], fits)
     return shards

@@ -45,6 +45,7 @@ from redraft.storage.checkpoint_writer import CheckpointWriter
 from redraft.storage.directory import DataDirectory, NodeIdentity, make_directory, sync_directory, write_file
 from redraft.storage.image import Image
 from redraft.storage.image_records import DISCARDED
+from redraft.storage.index_files import DiskIndexFiles
 from redraft.storage.log_store import LogStore
 from redraft.storage.loss_journal import append_losses, read_losses
 from redraft.storage.markers import (
@@ -71,7 +72,8 @@ class DiskShardStorage:
         self.image = image
         self._store = store
         self._group = group
-        self.load_error = ""
+        self.load_error = self.loaded_stamp = ""
+        self.index_files = DiskIndexFiles(image.path.with_name("indexes"), image.disk)
         self._prepared: _Prepared | None = None
         self._replacing = SharedLock()
         """Shared while the image is read or checkpointed, and exclusive while it is replaced."""
@@ -442,6 +444,7 @@ class DiskShardStorage:
             point.keyspace, self.image.items(), progress, on_garbage=garbage.append, cache_bytes=cache_bytes
         )
         self._generations = {*point.keyspace.image_generations(), *garbage}
+        self.loaded_stamp = point.stamp
         # Ignore the position of an image written as a non-member: the start of the log has the membership.
         return keyspace, AppliedPoint() if point.applied.conf.is_unknown else point.applied
 

@@ -25,7 +25,10 @@ def test_values_are_cached_only_if_memory_is_left(
     )
     world.finish()
     storages = {
-        group: SimpleNamespace(load_at_startup=lambda _, cache_bytes, image=image: image.load(cache_bytes=cache_bytes))
+        group: SimpleNamespace(
+            index_files=SimpleNamespace(path=tmp_path),
+            load_at_startup=lambda _, cache_bytes, image=image: image.load(cache_bytes=cache_bytes),
+        )
         for group, image in world.images.items()
     }
     monkeypatch.setattr(capacity, "free_bytes", lambda _: free_bytes)

@@ -30,6 +30,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from msgspec import structs
+
 from redraft.errors import CorruptDataError, DiskFullError
 from redraft.ids import Index, NodeId
 from redraft.keyspace.cold.store import ColdReadError
@@ -189,6 +191,12 @@ class Flusher:
         """A flush is about to be completed or forced, so any pending corruption must be reported now."""
         self.rebuilt: Event[[]] = Event()
         """A corrupt image was rebuilt from local data."""
+        self.new_stamp: Callable[[], str] = str
+        """Called when a flush begins, for its `FlushPoint.stamp`."""
+        self.finished: Event[[]] = Event()
+        """The last flush that began is durable."""
+        self.installed: Event[[]] = Event()
+        """The image and the keyspace were replaced or deleted."""
         self.reservation: FlushReservation | None = None
         self._deferred = DeferredWriter()
 
@@ -270,7 +278,7 @@ class Flusher:
             self._source = self._next_source = None
             self._reset_triggers()
             self._is_rewriting, self._wanted = False, self._wants_rewrite
-            self._point, self.phase = self._shard.begin_flush(self._deferred), Phase.WRITING
+            self._begin_writing(self._shard.begin_flush(self._deferred))
             self._flush_queue.join(self, self.schedule)
             self.schedule()
 
@@ -383,14 +391,19 @@ class Flusher:
         it."""
         return self.gap_end > 0 or not self._flush_queue.must_wait(self)
 
-    def run_to_end(self) -> None:
+    def run_to_end(self, *, even_if_unchanged: bool = False) -> None:
         """Flush everything now, in this thread (SHUTDOWN), unless the replica has halted. Raises StorageError."""
         self.completing.emit()
         self._finish_writing()
-        while self._shard.applied.index != self._shard.flushed or self.repair.needs_rebuild or self.gap_end:
+        while (
+            even_if_unchanged
+            or self._shard.applied.index != self._shard.flushed
+            or self.repair.needs_rebuild
+            or self.gap_end
+        ):
             if self._shard.raft.is_halted:
                 return
-            failures = self.failures
+            failures, even_if_unchanged = self.failures, False
             self._begin()
             self._finish_writing()
             if self.failures > failures:
@@ -404,12 +417,14 @@ class Flusher:
         keyspace, applied = self._storage.install(meta)
         self.gap_end = Index(0)
         self._shard.install(keyspace, applied)
+        self.installed.emit()
 
     def replace_image(self) -> None:
         """Repair a halted replica with the prepared snapshot, keeping the log."""
         assert not self.uses_image()
         self._on_image_replaced()
         self._shard.install(*self._storage.replace_image())
+        self.installed.emit()
         log.warning("shard %d: repaired from a snapshot of entry %d", self._shard.group, self._shard.flushed)
 
     def clear(self) -> None:
@@ -420,6 +435,7 @@ class Flusher:
         self._storage.clear()
         self.gap_end = Index(0)
         self._shard.clear()
+        self.installed.emit()
 
     def _on_image_replaced(self) -> None:
         self.recount_at_bytes = 0
@@ -488,8 +504,10 @@ class Flusher:
         if self._is_rewriting:
             self._shard.keyspace.rewrite_all()
         is_new_image = self.is_rebuilding or self._is_rewriting or self._source is not None
-        self._point = self._shard.begin_flush(self.writer, is_new_image=is_new_image)
-        self.phase = Phase.WRITING
+        self._begin_writing(self._shard.begin_flush(self.writer, is_new_image=is_new_image))
+
+    def _begin_writing(self, point: FlushPoint) -> None:
+        self._point, self.phase = structs.replace(point, stamp=self.new_stamp()), Phase.WRITING
 
     def _maybe_checkpoint(self) -> ImageWriter | None:
         """Return a checkpoint-based writer if this shard was split from one with an intact image."""
@@ -623,6 +641,7 @@ class Flusher:
         log.debug("flushed the image up to index %d in %d ms", point.applied.index, self.last_duration_ms)
         self.phase = Phase.IDLE
         self.writer = self._point = None
+        self.finished.emit()
         done = self._after_flush
         self._after_flush = self._after_next_flush
         self._after_next_flush = []

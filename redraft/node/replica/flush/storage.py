@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple, Protocol
 
 from redraft.ids import Index
@@ -31,11 +31,32 @@ class ImageDigest(NamedTuple):
     """The hash of all keys and records in key order, with their lengths, and of the image's metadata."""
 
 
+class IndexFiles(Protocol):
+    """The files of a shard's saved search indexes. Any thread may use them."""
+
+    def names(self) -> list[str]:
+        """Those of all files."""
+
+    def read(self, name: str) -> bytes:
+        """A file's contents. Raises OSError."""
+
+    def write(self, name: str, pieces: Iterable[bytes]) -> None:
+        """Replace a file atomically. Slow. Raises OSError."""
+
+    def retain(self, names: Collection[str]) -> None:
+        """Delete all other files. Slow. Raises OSError."""
+
+
 class ShardStorage(Protocol):
     """A shard's disk operations other than Raft's own log access; implemented by the storage layer."""
 
     load_error: str
     """Why the replica started without its keys, because its image is known to be corrupt; empty if it did not."""
+    loaded_stamp: str
+    """`FlushPoint.stamp` of the image at the last `load`."""
+
+    @property
+    def index_files(self) -> IndexFiles: ...
 
     def load(self, *, cache_bytes: int) -> tuple[Keyspace, AppliedPoint]:
         """The keyspace in the image, with at most `cache_bytes` of resident values, and the point in the log that it

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial, wraps
+from itertools import compress
 
 import msgspec
 
@@ -90,12 +91,23 @@ class Shards:
         if (definition := answers[0].definition) is None or any(each.definition != definition for each in answers):
             raise CommandError(unknown)
         self.require_access(definition, READ)
+        if any(lagging := [each.is_behind or each.error.startswith("OOM ") for each in answers]):
+            self._bypass_followers([*compress(requests, lagging)])
         for each in answers:
             if each.error:
                 raise CommandError(each.error)
         if any(each.is_behind for each in answers):
             raise Postponed
         return definition, answers
+
+    def _bypass_followers(self, shards: list[int]) -> None:
+        """Have the leaders answer for the local replicas whose indexes are not ready."""
+        calls = self.calls
+        local = [each for each in shards if calls.remote_shard(each) is None]
+        if followers := [each for each in local if calls.node.shards[each].shard.raft.leader is None]:
+            raise Postponed(*followers)
+        if calls.is_predicting and not local:
+            raise _UnknownAnswerError
 
     def definition(self, name: bytes, unknown: str) -> Definition:
         """The index with a name or alias, as in `read`."""

@@ -52,6 +52,8 @@ class Speculation:
         self.level = env.node.table.entry_level
         self.time_ms = 0
         self._remote: dict[int, RemoteShard] = {}
+        self._bypassed: set[int] = set()
+        """The shards whose local replicas cannot search yet."""
         self._probing: set[int] = set()
         self.awaits_replica = False
         self._has_guessed = False
@@ -83,7 +85,10 @@ class Speculation:
             except MissingLock as missing:
                 yield from self._widen(missing.args[0])
                 continue
-            except Postponed:
+            except Postponed as postponed:
+                if postponed.args:
+                    self._bypassed.update(postponed.args)
+                    continue
                 operation.is_delayed = True
                 raise RestartError from None
             except RunAborted:
@@ -124,7 +129,8 @@ class Speculation:
     def _open(self, shard: int) -> Trial | RemoteShard:
         replica, grant = self._env.node.shards[shard].shard, self._locks.grants.get(shard)
         if shard not in self._remote:
-            if replica.is_held and (grant is None or replica.applied.index >= grant.index):
+            is_usable = replica.is_held and shard not in self._bypassed
+            if is_usable and (grant is None or replica.applied.index >= grant.index):
                 self._env.node.shards[shard].refresh()
                 return Trial(replica.speculator, self.time_ms, self.seed + shard, self.level)
             self._remote[shard] = RemoteShard(

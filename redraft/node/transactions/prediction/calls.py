@@ -26,7 +26,8 @@ class RunAborted(BaseException):
 
 
 class Postponed(RunAborted):
-    """A shard is not ready for the operation, which gives up its locks and is repeated after a while."""
+    """A shard is not ready for the operation, which gives up its locks and is repeated after a while. If the arguments
+    name shards, only their local replicas are not ready, and it continues with their leaders instead."""
 
 
 class Continuation:

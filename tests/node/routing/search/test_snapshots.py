@@ -157,7 +157,9 @@ DOCUMENTS, MAX_TICK_CALLS = 6000, 20_000
 def large():
     client = World().connect()
     client("EVAL", f"for n = 1, {DOCUMENTS} do redis.call('HSET', n, 'n', n % 97, 'u', n, 't', 'x y w' .. n) end", 0)
+    client.world.node.shards[0].flusher.run_to_end()  # the build ends with a flush, whose slices need a running clock
     assert longest_tick(client, "FT.CREATE i SCHEMA n NUMERIC u TAG t TEXT") < MAX_TICK_CALLS
+    client.world.finish()
     assert (client.replies(), client("FT.SEARCH i x LIMIT 0 0")) == ([b"OK"], [DOCUMENTS])
     return client
 
