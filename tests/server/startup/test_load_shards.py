@@ -17,7 +17,7 @@ from support.shards import ShardedWorld
     ("free_bytes", "last_bytes", "resident_values"), [(700_000, 9999, 15), (200_000, 9999, 0), (700_000, 250_000, 0)]
 )
 def test_values_are_cached_only_if_memory_is_left(
-    free_bytes: int, last_bytes: int, resident_values: int, monkeypatch: pytest.MonkeyPatch
+    tmp_path, free_bytes: int, last_bytes: int, resident_values: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = ShardedWorld()
     world.connect().pipeline(
