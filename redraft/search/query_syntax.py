@@ -40,6 +40,8 @@ _TERMINALS = {
 _ANY_QUOTED = rf"(?:{_QUOTED}|(?<![0-9A-Za-z_\x80-\xff]){_SINGLE_QUOTED})"
 _WORD = rf"%%%\$?{_NAME}%%%|%%\$?{_NAME}%%|%\$?{_NAME}%|\*?\$?{_NAME}\*?"
 _STRAY_BACKSLASH = r"\\(?=[0-9A-Za-z])"
+_NUMBER = rf"(?:-\d++(?:\.\d++)?|\d++\.\d++)(?!{WORD_BYTE})\*?"
+"""A word, although it has punctuation."""
 _QUOTED_AFFIX = rf"\*{_ANY_QUOTED}\*?|{_ANY_QUOTED}\*"
 _COMMON = """
 start: top [KNN] [ATTRIBUTES]
@@ -67,6 +69,7 @@ _WHOLE_QUOTED = re.compile(rf"{_QUOTED}|w?{_SINGLE_QUOTED}".encode()).fullmatch
 _TRIMMED = re.compile(rb"(?>\\[\s\S]|\S|\s++(?=\S))*+").match
 _RANGE_WORDS = re.compile(rb"\(\s*+[^\s,(]++|[^\s,]++").findall
 _COMPARISON = re.compile(rf"@({_NAME})\s*([=!<>]=?)\s*(.*)".encode())
+_DECIMAL = re.compile(rb"(\d++)\.(\d++\*?)").fullmatch
 _ATTRIBUTE = re.compile(rb"\s*+\$(\w++)\s*+:\s*+(\S++)\s*+")
 
 
@@ -98,6 +101,12 @@ def _nearest(clause: str, attributes: dict[bytes, bytes]) -> query.Nearest:
                 size, unescaped(field[1:]), vector, dict(zip(names, options[1::2], strict=True)) | attributes
             )
     raise TextError(f"Syntax error in {clause[:64]}")
+
+
+def _word(text: bytes) -> Node:
+    """A document has a decimal number as two words, unless its point is escaped."""
+    found = _DECIMAL(text)
+    return AnyOf([Word(text), AllOf([*map(Word, found.groups())])]) if found else Word(text)
 
 
 def _choice(text: bytes) -> Word | Phrase | Pattern:
@@ -183,7 +192,7 @@ class _Builder:
         return query.Everything()
 
     def words(self, children: list[str]) -> Node:
-        words: list[Node] = [Word(_bytes(each)) for each in children]
+        words: list[Node] = [_word(_bytes(each)) for each in children]
         return words[0] if len(words) == 1 else AllOf(words)
 
     def phrase(self, children: list[str]) -> Node:
@@ -220,7 +229,7 @@ class _Negations(AllOf):
 def _parser(is_first_dialect: bool, is_legacy: bool) -> TextParser:
     terminals = _TERMINALS | {"PHRASE.5": _ANY_QUOTED, "WORD.4": _WORD}
     if not is_legacy:  # a backslash before a letter or digit is punctuation
-        terminals["WORD.4"] = _WORD.replace(_NAME, rf"(?:(?!{_STRAY_BACKSLASH}){WORD_BYTE})++")
+        terminals["WORD.4"] = f"{_NUMBER}|" + _WORD.replace(_NAME, rf"(?:(?!{_STRAY_BACKSLASH}){WORD_BYTE})++")
         terminals["SPACE"] += f"|{_STRAY_BACKSLASH}"
         if is_first_dialect:  # `(@a:'w') (@b:'x')` has no pattern
             terminals |= {"PHRASE.5": _QUOTED, "PATTERN.8": rf"w(?!'\)){_SINGLE_QUOTED}"}

@@ -101,6 +101,7 @@ def _vector(argv: list[bytes], at: int, level: int) -> tuple[VectorOptions, int]
 def _json_path(text: bytes) -> bytes:
     """A path in the syntax with `$`. Raises CommandError."""
     if parse_path(text).is_legacy:
+        text = text.removeprefix(b"$")  # unlike the JSON commands, RediSearch reads `$a` as `$.a`
         parse_path(text := b"$" if text == b"." else (b"$" if text.startswith((b".", b"[")) else b"$.") + text)
     return text
 

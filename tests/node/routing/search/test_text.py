@@ -56,6 +56,19 @@ def test_matches(call, query, options, ids):
     assert "".join(sorted(call.ids(query, *options.split()))) == ids
 
 
+@pytest.mark.parametrize("dialect", [1, 2])
+def test_a_number_is_one_word(dialect):
+    call = Caller(search_fleet("one shard"))
+    call(DOCUMENTS[0], r"HSET d:1 t '\-20 3\.5'", "HSET d:2 t '20 3.5'", "HSET d:3 t 2x")
+    expected = {"-20": "1", "-2*": "1", "-(20)": "13", "-2x": "12", "3.5": "12"}
+    assert {each: "".join(sorted(call.ids(each, "DIALECT", dialect))) for each in expected} == expected
+
+
+def test_the_path_of_a_field_needs_no_point_after_its_root(call):
+    call("FT.CREATE short ON JSON PREFIX 1 j: SCHEMA $t AS t TEXT")
+    assert call.ids("two", index="short") == "1"
+
+
 def test_the_elements_of_an_array_are_100_words_apart(call):
     assert [call.ids("two three", "SLOP", slop, index="docs") for slop in (98, 99)] == ["", "1"]
 
