@@ -84,6 +84,7 @@ REVIEWED = {
         **{f"search/index/{each}.py": "numpy" for each in ("columns", "postings", "segments", "snapshot")},
         **{f"search/{each}.py": "numpy" for each in ("execution", "loading", "partial_groups")},
         **{f"search/{each}.py": "numpy" for each in ("progress", "ranking", "scoring")},
+        "search/excerpts.py": "numpy", "search/proximity.py": "numpy",
         "search/index/layouts.py": "numpy", "search/expansions.py": "numpy rapidfuzz",
     },
     "Statistics, or not used by commands": {
