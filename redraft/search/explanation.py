@@ -16,7 +16,7 @@ from redraft.search.query import Node, Pattern, Phrase, Word
 from redraft.search.query_syntax import affix_of, distance_name
 from redraft.search.schema import GEO, NUMERIC, TAG, VECTOR, Field, Schema
 from redraft.search.unicode import lowered
-from redraft.search.words import stem_of, words_of
+from redraft.search.words import stem_of, unescaped_in_query, words_of
 from redraft.search.work import Steps
 
 _TAG_WORDS = re.compile(rb"(?s)(?:\\.|\S)+").findall
@@ -141,7 +141,7 @@ class _Explainer:
 
     def _tag(self, node: Word | Phrase | Pattern) -> _Item:
         if isinstance(node, Phrase):
-            return _word(b"", node.text)
+            return _word(b"", unescaped_in_query(node.text))
         if pattern := self._maybe_pattern(node, bytes):
             return _Item(pattern)
         parameters = self._search.parameters

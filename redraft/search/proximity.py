@@ -143,7 +143,7 @@ def _squared_distances(operands: list[Array], documents: int) -> Steps[Array]:
 
 def penalties(
     table: Table, fields: Sequence[Field], root: Matcher, matches: Array, frequencies: Sequence[int]
-) -> Steps[Array | float]:
+) -> Steps[Array]:
     """What TFIDF and BM25 divide each score by. RediSearch takes the operands of an intersection from the rarest on."""
     while isinstance(root, (Weighted, Optional)):
         root = root.children[0]
@@ -153,6 +153,6 @@ def penalties(
         if not root.is_ordered:
             operands.sort(key=lambda each: sum([frequencies[term.number] for term in each.terms()]))
     if len(operands) < 2:
-        return default
+        return numpy.broadcast_to(default, len(matches))
     sums = yield from _measured(table, fields, operands, matches, _squared_distances)
     return numpy.where(sums, numpy.floor(numpy.sqrt(sums)), default)

@@ -175,9 +175,9 @@ def _parts(
         if returned is not None:
             distances = {name: distances[each] for each, name in returned if each in distances}
             if any(each == KEY for each, _ in returned):
-                fields = {name: row.key for each, name in returned if each == KEY} | fields
+                fields = {**{name: row.key for each, name in returned if each == KEY}, **fields}
                 fields = {name: fields[name] for _, name in returned if name in fields}
         elif row.sort_value is not None:
-            fields = {options[b"sortby"][0]: row.sort_value} | fields
+            fields = {options[b"sortby"][0]: row.sort_value, **fields}
         parts.append(attributes(({**distances} | fields | distances).items()))
     return parts

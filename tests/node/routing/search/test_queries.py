@@ -7,7 +7,7 @@ import struct
 
 import pytest
 
-from redraft.cli.transfer.search_indexes import creation_command
+from redraft.cli.transfer.search_indexes import described_index
 from support.search import CATALOG, Both, Caller, search_fleet
 
 DOCUMENTS = [
@@ -152,7 +152,7 @@ def test_a_field_may_be_named_like_a_keyword(client, schema, names):
 def test_an_index_can_be_created_again_from_its_description(client, creation):
     name = creation.split()[1]
     described = client.pipeline(creation, f"FT.INFO {name}", f"FT.DROPINDEX {name}")[1]
-    assert client(*creation_command(described)) == b"OK"
+    assert client(*described_index(described).commands[0]) == b"OK"
     assert client(f"FT.INFO {name}") == described
 
 

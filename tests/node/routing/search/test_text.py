@@ -95,6 +95,7 @@ def test_slop_agrees_with_trying_all_places(monkeypatch):
 def test_the_older_scorers_divide_by_the_distance_of_the_words(call, scorer, divisor, query):
     both, one, other = (scores(call, each, "SCORER", scorer) for each in (query, "small", "green"))
     assert [both[1], both[3] * divisor] == pytest.approx([one[1] + other[1], one[3] + other[3]])
+    assert scores(call, "sma*", "SCORER", scorer) == one
 
 
 def test_a_derived_word_also_gets_the_score_of_its_stem(call):
