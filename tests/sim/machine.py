@@ -55,6 +55,7 @@ from sim.internal_errors import check_replies
 from sim.keepalive import KeepaliveSupervisor
 from sim.links import LinkKeeper
 from sim.log_store import SimGroupLog, SimLogStore
+from sim.saved_indexes import check_saved_indexes
 from sim.snapshots import SnapshotReceiver
 from sim.watched import (
     LegacyClockOffsets,
@@ -389,6 +390,7 @@ class Machine:
         shards = {}
         for group, storage in self.storages.items():
             loaded = storage.load(cache_bytes=cache_bytes)
+            check_saved_indexes(self.disk.images[group], storage)
             restore_indexes(group, loaded[0], storage)
             shards[group] = Stored(loaded, storage)
             cache_bytes -= loaded[0].resident_bytes()
