@@ -30,8 +30,8 @@ from redraft.commands.table import TABLE
 from redraft.common.text_parser import MAX_NESTING
 from redraft.errors import CommandError
 from redraft.levels import PORTABLE_WRITES
+from redraft.search.execution.neighbours import Distances
 from redraft.search.index.columns import Column
-from redraft.search.neighbours import Distances
 from redraft.search.schema import METRICS, VectorOptions
 from redraft.search.work import finish
 from redraft.values.json import path, text
@@ -75,17 +75,17 @@ REVIEWED = {
     "Local files, which name the versions that they depend on": {"search/index/encoding.py": "Stemmer numpy"},
     "The grammar decides the result": {"common/text_parser.py": "lark"},
     "The matrix product only preselects, and distances take IEEE operations in a fixed order": {
-        "search/vectors.py": "numpy", "search/neighbours.py": "numpy",
+        "search/vectors.py": "numpy", "search/execution/neighbours.py": "numpy",
     },
     "Estimates that only preselect, or that serve an approximate search": {
-        "search/matchers.py": "** math.radians numpy", "search/index/quantization.py": "** math.log2 numpy",
+        "search/execution/matchers.py": "** math.radians numpy", "search/index/quantization.py": "** math.log2 numpy",
     },
     "Indexing, sorting, integers, exact sums and elementwise IEEE operations": {
         **{f"search/index/{each}.py": "numpy" for each in ("columns", "postings", "segments", "snapshot")},
-        **{f"search/{each}.py": "numpy" for each in ("execution", "loading", "partial_groups")},
-        **{f"search/{each}.py": "numpy" for each in ("progress", "ranking", "scoring")},
-        "search/excerpts.py": "numpy", "search/proximity.py": "numpy",
-        "search/index/layouts.py": "numpy", "search/expansions.py": "numpy rapidfuzz",
+        **{f"search/execution/{each}.py": "numpy" for each in ("requests", "loading", "partial_groups")},
+        **{f"search/execution/{each}.py": "numpy" for each in ("progress", "ranking", "scoring")},
+        "search/execution/excerpts.py": "numpy", "search/execution/proximity.py": "numpy",
+        "search/index/layouts.py": "numpy", "search/execution/expansions.py": "numpy rapidfuzz",
     },
     "Statistics, or not used by commands": {
         "common/addresses.py": ".isdecimal urllib", "common/clock.py": "time", "rdb/disk_join.py": "marshal sqlite3",

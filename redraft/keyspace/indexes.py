@@ -78,7 +78,7 @@ class Contents(Protocol):
 
 
 class OpenSearch(Protocol):
-    """A search's snapshot of an index; see `search.execution`."""
+    """A search's snapshot of an index; see `search.execution.requests`."""
 
     idle_sweeps: int
 

@@ -8,9 +8,9 @@ import numpy
 import pytest
 
 from redraft.search import vectors
+from redraft.search.execution.neighbours import Distances, Nearest
 from redraft.search.index.columns import Column
 from redraft.search.index.quantization import derive_from_vectors
-from redraft.search.neighbours import Distances, Nearest
 from redraft.search.schema import ELEMENT_BYTES, METRICS, VectorOptions
 from redraft.search.work import finish
 

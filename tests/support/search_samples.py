@@ -11,8 +11,8 @@ from unittest import mock
 SMALL_SIZES = {
     "search.index.segments.MAX_DOCUMENTS": 32, "search.index.contents.TINY": 1 / 32,
     "search.index.contents.SMALL": 1 / 16,
-    "search.index.columns.STEP_VALUES": 16, "search.ordering.SORTED_ITEMS": 8, "search.ranking.BATCH_ROWS": 3,
-    "search.execution.BATCH_ROWS": 4, "search.aggregation.BATCH_ROWS": 3, "search.reducers.MAX_TERMS": 8,
+    "search.index.columns.STEP_VALUES": 16, "search.ordering.SORTED_ITEMS": 8, "search.execution.ranking.BATCH_ROWS": 3,
+    "search.execution.requests.BATCH_ROWS": 4, "search.aggregation.BATCH_ROWS": 3, "search.reducers.MAX_TERMS": 8,
     "search.state.SMALL_ITEMS": 4, "node.routing.search.aggregate.COUNTED_ROWS": 5,
     "node.routing.search.search.FETCHED_ROWS": 6, "node.routing.search.reading.SHORT_WORK": 300,
 }  # fmt: skip

@@ -10,7 +10,7 @@ from redraft.keyspace.key_set import DOCUMENTS, INDEXES, SCRIPTS, KeySet
 from redraft.node.replica import indexer
 from redraft.node.replica.locks.table import KeyLock
 from redraft.node.transactions import execution
-from redraft.search import locked
+from redraft.search.execution import locked
 from redraft.shard.trial import Trial
 from support.cross_shard import key_in
 from support.gateways import GatewayFleet

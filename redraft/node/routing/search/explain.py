@@ -40,7 +40,7 @@ def _read(shards: Shards, argv: list[bytes], reply_of: Callable[[list[bytes]], R
 
 
 def _explain(search: Search, reply_of: Callable[[list[bytes]], Reply], reading: Reading) -> Steps[Reply]:
-    from redraft.search.explanation import explanation
+    from redraft.search.execution.explanation import explanation
 
     if not reading.streams:
         yield from reading.ask(Exists(reading.index, reading.max_work))

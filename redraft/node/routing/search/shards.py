@@ -46,7 +46,7 @@ def answer_request(context: Context, argv: list[bytes]) -> Reply:
         return [fingerprint(argv), messages.encode(Answer(definition, names=[*definitions]))]
     if definition is None or isinstance(request, Exists):
         return [fingerprint(argv), messages.encode(Answer(definition))]
-    from redraft.search.locked import answer
+    from redraft.search.execution.locked import answer
 
     return [
         fingerprint(argv),

@@ -21,8 +21,8 @@ def reindex_rolled_back(keyspace: Keyspace) -> None:
     otherwise postpone the operation, and every new attempt would end the same way."""
     if not keyspace.library.indexes:
         return
+    from redraft.search.execution.locked import INLINE_KEYS
     from redraft.search.index.contents import maintained_indexes
-    from redraft.search.locked import INLINE_KEYS
 
     for index in maintained_indexes(keyspace):
         if index.is_built and len(index.stale) > INLINE_KEYS:

@@ -12,7 +12,7 @@ from redraft.levels import JSON_AND_SEARCH
 from redraft.node.replica.indexer import Indexer
 from redraft.node.searches import cursors
 from redraft.node.transactions.commit.speculation import Speculation
-from redraft.search import locked
+from redraft.search.execution import locked
 from support.cross_shard import prepared
 from support.search import ALL_LAYOUTS, CATALOG, Caller, search_fleet
 from support.shards import finish_moves

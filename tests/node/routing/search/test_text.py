@@ -74,7 +74,7 @@ def test_the_elements_of_an_array_are_100_words_apart(call):
 
 
 def test_slop_agrees_with_trying_all_places(monkeypatch):
-    monkeypatch.setattr("redraft.search.proximity.BATCH_WORDS", 20)
+    monkeypatch.setattr("redraft.search.execution.proximity.BATCH_WORDS", 20)
     random = Random(1)
     texts = {b"d:%d" % n: random.choices("pqrs", k=random.randrange(10)) for n in range(80)}
     with small_sizes():

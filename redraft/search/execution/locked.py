@@ -11,14 +11,14 @@ from redraft.errors import CommandError, UncatchableError
 from redraft.keyspace.indexes import Definition
 from redraft.keyspace.keyspace import Keyspace
 from redraft.search import messages
-from redraft.search.execution import Execution
+from redraft.search.execution.loading import Loader
+from redraft.search.execution.progress import progress_of_build
+from redraft.search.execution.requests import Execution
 from redraft.search.index.contents import Index, index_of
 from redraft.search.index.old_values import Reader
 from redraft.search.index.snapshot import Snapshot
-from redraft.search.loading import Loader
 from redraft.search.messages import Answer, Describe, Open
 from redraft.search.needs import depends_on
-from redraft.search.progress import progress_of_build
 from redraft.search.work import NO_LIMIT, Work, finish
 
 INLINE_KEYS = 64

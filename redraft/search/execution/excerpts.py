@@ -11,12 +11,12 @@ import numpy
 
 from redraft.errors import CommandError
 from redraft.resp.budget import TOO_LARGE
+from redraft.search.execution.matchers import Keys, Matcher
+from redraft.search.execution.scoring import rounded_idf
 from redraft.search.index.snapshot import Snapshot
-from redraft.search.matchers import Keys, Matcher
 from redraft.search.messages import Excerpts, Load, Row, Summary
 from redraft.search.ordering import sorted_in_steps
 from redraft.search.schema import TEXT
-from redraft.search.scoring import rounded_idf
 from redraft.search.unicode import lowered
 from redraft.search.words import WORD_BYTE, unescaped
 from redraft.search.work import Steps, spans

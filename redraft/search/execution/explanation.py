@@ -9,7 +9,7 @@ from typing import NamedTuple
 from redraft.errors import CommandError
 from redraft.resp.budget import TOO_LARGE
 from redraft.search import query
-from redraft.search.binding import Binding, NoFieldError
+from redraft.search.execution.binding import Binding, NoFieldError
 from redraft.search.messages import Search
 from redraft.search.numbers import maybe_number
 from redraft.search.query import Node, Pattern, Phrase, Word

@@ -9,15 +9,20 @@ import numpy
 
 from redraft.errors import CommandError
 from redraft.resp.budget import TOO_LARGE
-from redraft.search import neighbours
-from redraft.search.binding import Binding
-from redraft.search.excerpts import Excerpter
+from redraft.search.execution import neighbours
+from redraft.search.execution.binding import Binding
+from redraft.search.execution.excerpts import Excerpter
+from redraft.search.execution.loading import Loader
+from redraft.search.execution.partial_groups import PartialGroups, can_group
+from redraft.search.execution.progress import progress_of
+from redraft.search.execution.ranking import Ranked
+from redraft.search.execution.scoring import Scorer
+from redraft.search.execution.tag_values import tag_rows
 from redraft.search.index import old_values
 from redraft.search.index.columns import Array
 from redraft.search.index.layouts import SCORE, TERMS, VALUES
 from redraft.search.index.segments import Table
 from redraft.search.index.snapshot import Snapshot
-from redraft.search.loading import Loader
 from redraft.search.messages import (
     Answer,
     Count,
@@ -32,12 +37,7 @@ from redraft.search.messages import (
     row_bytes,
 )
 from redraft.search.ordering import Merge, RowSource, distance_order, row_order
-from redraft.search.partial_groups import PartialGroups, can_group
-from redraft.search.progress import progress_of
-from redraft.search.ranking import Ranked
 from redraft.search.schema import VECTOR
-from redraft.search.scoring import Scorer
-from redraft.search.tag_values import tag_rows
 from redraft.search.work import Steps, limited
 
 BATCH_ROWS, BATCH_BYTES = 512, 256 << 10

@@ -12,10 +12,10 @@ from itertools import pairwise
 
 import numpy
 
+from redraft.search.execution.matchers import AllOf, AnyOf, Cost, Mask, Matcher, Optional, Weighted
 from redraft.search.index.columns import NOTHING, Array, starts_of
 from redraft.search.index.layouts import GAP, TERMS
 from redraft.search.index.segments import Table
-from redraft.search.matchers import AllOf, AnyOf, Cost, Mask, Matcher, Optional, Weighted
 from redraft.search.schema import TEXT, Field
 from redraft.search.work import Steps
 

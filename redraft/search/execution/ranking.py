@@ -10,11 +10,11 @@ from typing import Any
 import numpy
 
 from redraft.search.documents import ABSENT
+from redraft.search.execution.loading import Loader
 from redraft.search.index.columns import Array
 from redraft.search.index.layouts import LOWERED, VALUES
 from redraft.search.index.segments import Table
 from redraft.search.index.snapshot import Snapshot
-from redraft.search.loading import Loader
 from redraft.search.messages import Row
 from redraft.search.ordering import sorted_in_steps
 from redraft.search.schema import GEO, Field

@@ -6,11 +6,11 @@ import math
 
 import numpy
 
+from redraft.search.execution.loading import Loader
+from redraft.search.execution.ranking import BATCH_ROWS
 from redraft.search.index.columns import Array, Column
 from redraft.search.index.segments import Table
-from redraft.search.loading import Loader
 from redraft.search.messages import Grouping, Row
-from redraft.search.ranking import BATCH_ROWS
 from redraft.search.work import Steps, spans
 
 MAX_SUMMED = 1e290

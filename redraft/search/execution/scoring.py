@@ -11,12 +11,12 @@ from collections import Counter
 import numpy
 
 from redraft.common import portable_math
-from redraft.search.binding import Binding
+from redraft.search.execution.binding import Binding
+from redraft.search.execution.proximity import penalties
 from redraft.search.index.columns import Array
 from redraft.search.index.layouts import EMPTY, GAP, SCORE, TERMS
 from redraft.search.index.segments import Table
 from redraft.search.messages import Statistics
-from redraft.search.proximity import penalties
 from redraft.search.schema import Schema
 from redraft.search.work import Steps
 

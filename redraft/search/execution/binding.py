@@ -12,15 +12,16 @@ from msgspec import structs
 
 from redraft.common import glob
 from redraft.errors import CommandError
-from redraft.search import expansions, matchers, query
-from redraft.search.expansions import Expansion
+from redraft.search import query
+from redraft.search.execution import expansions, matchers
+from redraft.search.execution.expansions import Expansion
+from redraft.search.execution.matchers import AnyOf, HasTerm, Matcher, Term, WithinDistance
+from redraft.search.execution.neighbours import Distances
+from redraft.search.execution.proximity import ANY_SLOP, Close
 from redraft.search.index.layouts import EMPTY, TERMS, VALUES, normalized_tag
 from redraft.search.index.quantization import DEFAULT_EF
-from redraft.search.matchers import AnyOf, HasTerm, Matcher, Term, WithinDistance
 from redraft.search.messages import Search
-from redraft.search.neighbours import Distances
 from redraft.search.numbers import maybe_number, maybe_point
-from redraft.search.proximity import ANY_SLOP, Close
 from redraft.search.query import Node, Pattern, Phrase, Word
 from redraft.search.query_syntax import affix_of, distance_name, parse_query, substituted
 from redraft.search.schema import GEO, NUMERIC, TAG, TEXT, VECTOR, Field, Schema

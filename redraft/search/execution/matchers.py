@@ -15,12 +15,12 @@ from typing import Any, NamedTuple, TypeAlias
 
 import numpy
 
-from redraft.search.expansions import Expansion
+from redraft.search.execution.expansions import Expansion
+from redraft.search.execution.neighbours import Distances
 from redraft.search.index.columns import Array, Column
 from redraft.search.index.layouts import GAP, TERMS, VALUES, Name
 from redraft.search.index.postings import postings_of
 from redraft.search.index.segments import MAX_DOCUMENTS, Table
-from redraft.search.neighbours import Distances
 from redraft.search.numbers import Point
 from redraft.search.schema import TEXT, Field
 from redraft.search.work import Steps, batches, spans
