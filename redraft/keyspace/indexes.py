@@ -57,7 +57,7 @@ class Contents(Protocol):
 
     database: Database
     prefixes: tuple[bytes, ...]
-    stale: set[bytes]
+    stale: dict[bytes, None]
     """The keys that have changed since they were indexed."""
     is_built: bool
 

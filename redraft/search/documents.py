@@ -21,7 +21,7 @@ from redraft.values.json.document import Document
 from redraft.values.json.path import Walk, select
 from redraft.values.json.path_syntax import ROOTS, parse_path
 from redraft.values.json.text import NUMBERS, TYPE_NAMES, Json, encode
-from redraft.values.packed import Packed, unpack
+from redraft.values.packed import Packed, maybe_fields, unpack
 
 Cell = float | bytes | None
 """A field's value in a result."""
@@ -104,9 +104,9 @@ def _converted(field: Field, value: Any) -> Any:
     return result
 
 
-class _HashSource(Source):
-    def __init__(self, value: Hash, now_ms: int) -> None:
-        self._stored, self._value = value, visible(value, now_ms)
+class _Fields(Source):
+    def __init__(self, value: Any) -> None:
+        self._value = value
 
     def _maybe_number(self, identifier: bytes) -> float | None:
         return maybe_number(self._value.get(identifier) or b"")
@@ -120,11 +120,19 @@ class _HashSource(Source):
             for each in fields
         ]
 
-    def deadlines(self, identifiers: Iterable[bytes]) -> list[int]:
-        return [found for each in identifiers if (found := self._stored.deadline(each)) is not None]
-
     def get(self, identifier: bytes, *, as_array: bool) -> bytes | None:
         return ABSENT if (found := self._value.get(identifier)) is None else found
+
+    def everything(self, *, as_array: bool) -> Iterator[tuple[bytes, bytes]]:
+        return iter(self._value.items())
+
+
+class _HashSource(_Fields):
+    def __init__(self, value: Hash, now_ms: int) -> None:
+        self._stored, self._value = value, visible(value, now_ms)
+
+    def deadlines(self, identifiers: Iterable[bytes]) -> list[int]:
+        return [found for each in identifiers if (found := self._stored.deadline(each)) is not None]
 
     def everything(self, *, as_array: bool) -> Iterator[tuple[bytes, bytes]]:
         pairs = zip(self._stored.members, self._stored.values, strict=True)  # a paged hash may not fit in memory
@@ -228,6 +236,8 @@ def maybe_source(database: Database, key: bytes, schema: Schema, now_ms: int) ->
     """A key's value, if it has the schema's type. Fields that have expired by `now_ms` are hidden; the key's own
     deadline is ignored. Raises ColdReadError."""
     value: Any = database.stored(key)
+    if type(value) is Packed and not schema.is_json and (fields := maybe_fields(value)) is not None:
+        return _Fields(fields)
     if value is None or type_name_of(value) != (Document if schema.is_json else Hash).type_name:
         return None
     if type(value) is Cold:

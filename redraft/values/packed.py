@@ -113,6 +113,17 @@ def unpack(packed: Packed) -> Value:
     return build(items, tag < HAS_GROWN)
 
 
+def maybe_fields(packed: Packed) -> dict[bytes, bytes] | None:
+    """The fields of a hash with one slice and no TTLs, several times as fast as by `unpack`. Otherwise None."""
+    if packed[0] & TYPE_MASK != codec.TAG_HASH or packed[2] > SLICE_MEMBERS:
+        return None
+    try:
+        items = slices.decode_strings(packed[_PREFIX_BYTES:])
+    except msgspec.DecodeError:
+        return None
+    return dict(zip(items[::2], items[1::2], strict=True)) if len(items) == 2 * packed[2] else None
+
+
 def unpacked_bytes(packed: Packed, value: Value) -> int:
     """The memory of a live small collection, estimated from its record several times as fast as by `memory_bytes`."""
     if (costs := _LIVE_BYTES.get(packed[0] & TYPE_MASK)) is None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sim.mutation import Mutation
 
-INDEX = "search/index.py"
+INDEX, SNAPSHOT = "search/index/contents.py", "search/index/snapshot.py"
 MIGRATIONS = "migrations frequent-migrations"
 
 
@@ -20,14 +20,16 @@ SEARCH_MUTATIONS = (
     _bug("speculation-not-indexed", "a search misses the earlier writes of its transaction",
          ("keyspace/keyspace.py", "if self.indexes.contents:\n", "if self.indexes.contents and not self.undo_log:\n")),
     _bug("expired-documents-found", "a search finds keys that have expired and are not deleted yet",
-         (INDEX, "if database.has_expired(now_ms):", "if False:")),
+         (SNAPSHOT, "if len(deadlines.values):", "if False:")),
     _bug("expired-fields-found", "a search finds hash fields that have expired and are not deleted yet",
-         (INDEX, "self._hide_expired_fields(now_ms, work)", "pass")),
+         ("search/execution/locked.py", "index.time_ms = now_ms", "pass")),
     _bug("hidden-documents-found", "a search finds the keys of slots that a shard does not own",
-         (INDEX, "excluded = self._hidden\n", "excluded = BitMap()\n"), aim=MIGRATIONS),
+         (SNAPSHOT, "if self._hidden_slots:", "if False:"), aim=MIGRATIONS),
     _bug("prefixes-not-locked", "a search does not lock its index's keys",
          ("node/replica/locks/table.py", "self._add_prefixes(request)", "pass"),
          shards=4),
+    _bug("old-values-not-kept", "a search reads documents that have changed since its snapshot",
+         (INDEX, "self.old_values.save(key)", "pass")),
     _bug("local-statistics", "scores use the statistics of one shard",
          ("node/routing/search/matches.py", "return Statistics(sum([each.documents for each in parts]), ",
           "return Statistics(parts[0].documents, ")),

@@ -140,6 +140,10 @@ class ColumnDraft:
         terms = self._term_bytes + TERM_BYTES * len(self._codes)
         return 4 * len(self._lengths) + self.values.itemsize * len(self.values) + terms
 
+    @property
+    def term_count(self) -> int:
+        return len(self._codes)
+
     def extend(self, documents: list[list[list[Any]]]) -> None:
         """Add documents, each with its lists of values."""
         type_code, width = self._layout.type_code, self._layout.width

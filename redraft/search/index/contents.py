@@ -28,7 +28,7 @@ from redraft.search.conditions import maybe_condition
 from redraft.search.documents import InvalidDocumentError, maybe_source
 from redraft.search.index.layouts import FINGERPRINT, layouts_of
 from redraft.search.index.old_values import OldValues
-from redraft.search.index.segments import Draft, Segment, choose_merge, combine, fullness, is_sparse
+from redraft.search.index.segments import MERGED_SEGMENTS, Draft, Segment, choose_merge, combine, fullness, is_sparse
 from redraft.search.schema import schema_of
 from redraft.search.work import STEP_WORK, Work, finish
 
@@ -72,7 +72,8 @@ class Index:
         """Oldest first."""
         self.size = 0
         """The number of indexed keys."""
-        self.stale: set[bytes] = set()
+        self.stale: dict[bytes, None] = {}
+        """Ordered, so that a simulation builds the same segments in every process."""
         self.old_values = OldValues(database)
         self.is_built = False
         """Whether it has ever caught up."""
@@ -170,7 +171,7 @@ class Index:
 
     def mark(self, key: bytes) -> None:
         """Make a key stale, before it changes."""
-        self.stale.add(key)
+        self.stale[key] = None
         if key in self._drafts_of[hash(key) % PARTITIONS]:
             self._outdated.add(key)
             if self.old_values.readers:
@@ -190,11 +191,13 @@ class Index:
 
     def _follow(self, limit: Work | None = None) -> float:
         """Take one step toward the current keys, and return its work."""
-        self.stale.update(() if self.stale else self._periods.not_covering(self.time_ms, SCANNED_KEYS))
+        self.stale |= dict.fromkeys(() if self.stale else self._periods.not_covering(self.time_ms, SCANNED_KEYS))
         work = self._reindex_some(limit) if self.stale else self._scan() if self._unscanned else 0
         if not (self.stale or self._unscanned):
-            self.stale.clear()  # a set does not shrink otherwise
+            self.stale.clear()  # it does not shrink otherwise
             self._outdated.clear()
+            if not self.is_built:
+                self.close_draft()
             self.is_built, self.lacks_memory = True, False
         return work
 
@@ -208,7 +211,7 @@ class Index:
             prefix if self._scanned_to is None else self._scanned_to, after=self._scanned_to is not None
         )
         keys = list(takewhile(lambda key: key.startswith(prefix), islice(following, SCANNED_KEYS)))
-        self.stale.update(filterfalse(self.__contains__, keys))
+        self.stale |= dict.fromkeys(filterfalse(self.__contains__, keys))
         self._scanned_to = keys[-1] if len(keys) == SCANNED_KEYS else None
         if self._scanned_to is None:
             self._unscanned.pop()
@@ -219,14 +222,14 @@ class Index:
         self.answers.clear()
         try:
             while self.stale and work < 2 * STEP_WORK:
-                values = self._maybe_values(key := self.stale.pop())
+                values = self._maybe_values(key := self.stale.popitem()[0])
                 fingerprint = xxh3_64_intdigest(encoded := _encode(values))
                 filtering = self._condition.work.take() if self._condition else 0
                 work += (units := 5 + len(self.layouts) + len(encoded) / 25 + filtering)
                 if limit is not None:
-                    self.stale.add(key)  # in case the work runs out
+                    self.stale[key] = None  # in case the work runs out
                     limit.charge(3 * units)  # sealing takes the rest
-                    self.stale.remove(key)
+                    del self.stale[key]
                 self.reindexed += 1
                 self._outdated.discard(key)
                 drafts = self._drafts_of[hash(key) % PARTITIONS]
@@ -239,7 +242,8 @@ class Index:
             if keys:
                 self.size += len(keys)
                 self._draft.extend(keys, documents)
-        if self._draft.is_full:
+        # A search has to wait until the draft is sealed, so only a build makes it large, which saves a merge.
+        if self._draft.fullness() * (MERGED_SEGMENTS if self.is_built else 1) >= 0.98:
             self.close_draft()
         return work
 
@@ -263,7 +267,7 @@ class Index:
             failure = str(error)
         except ColdReadError as error:
             if not error.is_lost:
-                self.stale.add(key)
+                self.stale[key] = None
                 raise
             failure = "its value was lost to disk corruption"
         deadline = [] if deadline_ms is None else [deadline_ms]

@@ -19,7 +19,8 @@ from redraft.slots import slots_of
 MAX_DOCUMENTS, MAX_BYTES = 1 << 15, 64 << 20
 """The limits of a merged segment. A position fits in 16 bits."""
 MERGED_SEGMENTS = 8
-"""A full draft is this fraction of those limits."""
+MAX_DRAFT_TERMS = 160_000
+"""A larger dictionary would take long to grow."""
 _NOT_DELETED = 0xFFFF
 
 
@@ -48,9 +49,10 @@ class Draft:
         self.size += len(keys)
         self.size_bytes = sum([each.memory_bytes() for each in self.columns.values()])
 
-    @property
-    def is_full(self) -> bool:
-        return MERGED_SEGMENTS * fullness(self.size, self.size_bytes) >= 0.98
+    def fullness(self) -> float:
+        """Its size as a fraction of the largest draft."""
+        terms = max([each.term_count for each in self.columns.values()])
+        return max(fullness(self.size, self.size_bytes), terms / MAX_DRAFT_TERMS)
 
 
 def fullness(documents: float, size_bytes: float) -> float:
@@ -134,7 +136,11 @@ def _build(layouts: Mapping[Name, Layout], versions: list[tuple[Segment, int]], 
         sources.append(live.nonzero()[0])
     if draft is not None:
         runs.append((yield from sorted_in_steps([*draft.positions])))
-        sources.append(numpy.fromiter(map(draft.positions.__getitem__, runs[-1]), numpy.intp))
+        positions = array("q")
+        for batch in batches(runs[-1], STEP_TERMS):
+            positions.extend(map(draft.positions.pop, batch))
+            yield len(batch) / 5
+        sources.append(numpy.asarray(positions))
     keys, targets = yield from union(runs)
     for batch in batches(keys, STEP_TERMS):
         slots.extend(slots_of(batch))

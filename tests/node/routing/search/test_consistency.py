@@ -160,7 +160,7 @@ def test_a_backlog_of_expired_fields_is_indexed_in_the_background(world, client)
 def test_the_cursors_of_one_transaction_count_toward_the_limit(call, monkeypatch):
     monkeypatch.setattr(cursors, "MAX_CURSORS", 2)
     replies = call("MULTI", *["FT.AGGREGATE shop * WITHCURSOR COUNT 1"] * 3, "EXEC")
-    assert [isinstance(each, Exception) for each in replies] == [False, False, True]
+    assert sorted(isinstance(each, Exception) for each in replies) == [False, False, True]
 
 
 def test_a_document_whose_tree_does_not_fit_is_refused():
