@@ -195,6 +195,9 @@ class KeyspaceUndoLog:
     def undo(self) -> None:
         """Roll back all changes to the keyspace."""
         keyspace = self._keyspace
+        if self.indexes.searches:  # their snapshots may need the speculative values
+            for part in self._parts.values():
+                self.indexes.on_rolled_back(part._database, part.saved)
         if self._layout is not None:
             self._was_reshaped = self.is_reshaped
             for database in (*keyspace.databases.values(), *keyspace._abandoned):

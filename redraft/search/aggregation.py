@@ -220,6 +220,10 @@ class Grouped(_Collecting):
         while batch := (yield from self._before.take()):
             for at, row in enumerate(batch):
                 origin = None if self._unordered is None else self._unordered.last_rows[at]
+                if origin is not None and origin.partials is not None:
+                    self._add(groups, tuple(map(row.get, step.keys)), row, origin)
+                    yield 2 + len(step.keys) + len(step.reducers)
+                    continue
                 choices = [each or (None,) if isinstance(each, tuple) else (each,) for each in map(row.get, step.keys)]
                 cost = 2 + len(choices) + len(step.reducers) + sum(map(value_bytes, map(row.get, self._reduced))) / 100
                 for values in product(*choices):  # a row is in a group for each element of a list

@@ -255,11 +255,13 @@ class Pipeline(Operation):
         return replies if unit.is_transaction else replies[0]
 
     def _continuing(self) -> Continuing:
-        """A write without keys may create or drop an index, so a snapshot would not outlast the operation."""
+        """A script or a keyless write may create or drop an index, so a snapshot would not outlast the operation."""
         commands = {step.command for unit in self._units for step in unit.steps}
-        if self._postponed or any(each.kind is Kind.DATA_WRITE and not each.has_keys for each in commands):
+        if self._postponed or any(
+            each.has_inner_calls or (each.kind is Kind.DATA_WRITE and not each.has_keys) for each in commands
+        ):
             return Continuing.NEVER
-        if any(each.kind is not Kind.DATA_READ or each.has_inner_calls for each in commands):
+        if any(each.kind is not Kind.DATA_READ for each in commands):
             return Continuing.ONCE
         return Continuing.AGAIN if self._repeats else Continuing.REPEATABLY
 

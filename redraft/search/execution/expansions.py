@@ -32,14 +32,14 @@ def equal_to(terms: Sequence[bytes], column: Column) -> Steps[Array]:
 def variants_of(word: bytes, stem: bytes, language: str, column: Column) -> Steps[Array]:
     """A word, its stem, and the terms that have that stem in the index's language."""
     codes = {column.code_of(word), column.code_of(stem), *terms_with_stem(column, stem, language)} - {-1}
-    yield 15 + len(column.terms) / 1000
+    yield 15 + 2 * len(codes)
     return numpy.array([*codes], numpy.intp)
 
 
 def derived_from(stem: bytes, excluded: Sequence[bytes], language: str, column: Column) -> Steps[Array]:
     """The terms that have a stem in the index's language, except for some."""
     codes = [each for each in terms_with_stem(column, stem, language) if column.terms[each] not in excluded]
-    yield 10 + len(column.terms) / 1000
+    yield 10 + 2 * len(codes)
     return numpy.array(codes, numpy.intp)
 
 

@@ -20,7 +20,7 @@ from redraft.search.work import Steps, Work
 class Loader:
     """Executes one `Load` on a snapshot."""
 
-    def __init__(self, snapshot: Snapshot, load: Load) -> None:
+    def __init__(self, snapshot: Snapshot, load: Load, *, is_legacy: bool = False) -> None:
         self._snapshot, self._load, self._schema = snapshot, load, snapshot.index.schema
         self._fields = {each.name: each for each in self._schema.fields}
         self.columns: dict[bytes, Name] = {}
@@ -29,7 +29,7 @@ class Loader:
             load.fields if load.as_numbers and not (self._schema.is_json and load.as_arrays) else ()
         ):
             if (field := self._fields.get(identifier)) and field.kind in (NUMERIC, TAG, TEXT):
-                role = LOWERED if name in load.required and self._schema.lowers(field) else VALUES
+                role = LOWERED if name in load.required and self._schema.lowers(field) and not is_legacy else VALUES
                 self.columns |= {name: (role, identifier)} if (role, identifier) in snapshot.index.layouts else {}
         self._others = [each for each in load.fields if each[1] not in self.columns]
         self._irregular: dict[bytes, list[bytes]] = {}

@@ -19,7 +19,7 @@ from redraft.search.execution.expansions import Expansion
 from redraft.search.execution.neighbours import Distances
 from redraft.search.index.columns import Array, Column
 from redraft.search.index.layouts import GAP, TERMS, VALUES, Name
-from redraft.search.index.postings import postings_of
+from redraft.search.index.postings import document_count, postings_of
 from redraft.search.index.segments import MAX_DOCUMENTS, Table
 from redraft.search.numbers import Point
 from redraft.search.schema import TEXT, Field
@@ -145,11 +145,18 @@ class Term(HasTerm):
         self.number = number
 
     def scored(self, table: Table, matches: Array, weight: float) -> Steps[list[Scored]]:
-        yield 1
         return [Scored(self, matches, weight)] if (yield from self.codes(table)) else []
 
     def terms(self) -> list[Term]:
         return [self]
+
+    def count(self, table: Table, within: Array, *, is_whole: bool) -> Steps[int]:
+        """The number of its matches in a mask, which `is_whole` if it has all documents."""
+        if not (found := (yield from self.codes(table))):
+            return 0
+        if is_whole and len(found) == len(codes := found[0][2]) == 1:
+            return document_count(found[0][1], int(codes[0]))
+        return 0 if (mask := (yield from self.select(table, within))) is None else int(numpy.count_nonzero(mask))
 
     def frequencies(self, table: Table, within: Array) -> Steps[tuple[Array, Array]]:
         """Those of some documents that have the word, and how often, weighted by field."""

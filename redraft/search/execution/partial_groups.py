@@ -46,8 +46,8 @@ class PartialGroups:
         while not self._groups:
             if (span := next(self._spans, None)) is None:
                 return []
-            if len(positions := self._mask[span].nonzero()[0] + span.start):
-                yield from self._reduce(positions)
+            if len(positions := self._mask[span].nonzero()[0]):
+                yield from self._reduce(positions + span.start if span.start else positions)
         firsts, partials = self._groups.pop()
         rows = [Row(self._table.keys[each], partials=[]) for each in firsts.tolist()]
         for results in partials:
@@ -61,7 +61,8 @@ class PartialGroups:
         groups = numpy.zeros(len(positions), numpy.intp)
         for column in self._keys:
             if self._is_dense:
-                groups = groups * (len(column.terms) + 1) + column.firsts(positions, len(column.terms))
+                groups *= len(column.terms) + 1
+                groups += _firsts(column, positions, len(column.terms))
             else:
                 codes = numpy.unique(column.firsts(positions, numpy.nan), return_inverse=True)[1]
                 groups = numpy.unique(groups * len(positions) + codes, return_inverse=True)[1]
@@ -80,9 +81,15 @@ class PartialGroups:
         self._groups = [(firsts[used[at]], [each[at] for each in partials]) for at in spans(len(used), BATCH_ROWS)]
 
 
+def _firsts(column: Column, positions: Array, missing: float) -> Array:
+    """The result must not be changed."""
+    is_whole = column.is_single and len(positions) == len(column.values)
+    return column.values if is_whole else column.firsts(positions, missing)
+
+
 def _reduced(function: bytes, column: Column, positions: Array, groups: Array, counts: Array) -> Steps[list[Array]]:
     """For each group its extreme, or the count of its numbers and then terms whose exact sum is theirs."""
-    numbers = column.firsts(positions, numpy.nan)
+    numbers = _firsts(column, positions, numpy.nan)
     if not column.is_single:
         groups, numbers = groups[numbers == numbers], numbers[numbers == numbers]
         counts = numpy.bincount(groups, minlength=len(counts))
@@ -95,8 +102,9 @@ def _reduced(function: bytes, column: Column, positions: Array, groups: Array, c
     while largest := max(numbers.max(initial=0), -numbers.min(initial=0)):
         # Adding this rounds the numbers to so few bits that 2**16 of them add up exactly.
         shift = math.ldexp(1, math.frexp(largest)[1] + 17)
-        leading = numbers + shift - shift
+        leading = numbers + shift
+        leading -= shift
         results.append(numpy.bincount(groups, leading, len(counts)))
-        numbers -= leading
+        numbers = numpy.subtract(numbers, leading, out=leading)
         yield 20 + len(numbers) / 200
     return results

@@ -19,8 +19,8 @@ from redraft.search.execution.ranking import Ranked
 from redraft.search.execution.scoring import Scorer
 from redraft.search.execution.tag_values import tag_rows
 from redraft.search.index import old_values
-from redraft.search.index.columns import Array
-from redraft.search.index.layouts import SCORE, TERMS, VALUES
+from redraft.search.index.columns import NOTHING, Array
+from redraft.search.index.layouts import IRREGULAR, SCORE, TERMS, VALUES
 from redraft.search.index.segments import Table
 from redraft.search.index.snapshot import Snapshot
 from redraft.search.messages import (
@@ -38,7 +38,7 @@ from redraft.search.messages import (
 )
 from redraft.search.ordering import Merge, RowSource, distance_order, row_order
 from redraft.search.schema import VECTOR
-from redraft.search.work import Steps, limited
+from redraft.search.work import NO_LIMIT, SHORT_WORK, Steps, limited
 
 BATCH_ROWS, BATCH_BYTES = 512, 256 << 10
 
@@ -85,7 +85,8 @@ class Execution:
 
     def answer(self, request: Request) -> Steps[Answer]:
         """Raises CommandError, ColdReadError."""
-        yield from self._snapshot.prepare()
+        is_short = request.max_work <= SHORT_WORK and not self._streams
+        yield from limited(self._snapshot.prepare(), 2 * SHORT_WORK if is_short else NO_LIMIT)
         return (yield from limited(self._answer(request), request.max_work))
 
     def _answer(self, request: Request) -> Steps[Answer]:
@@ -128,8 +129,7 @@ class Execution:
                 lengths[at] += int(derived["total_length"][0] - derived["lengths"][hidden].sum())
                 yield 10 + len(hidden) / 200
             for at, term in enumerate(terms):
-                if (found := (yield from term.select(table, visible))) is not None:
-                    frequencies[at] += int(numpy.count_nonzero(found))
+                frequencies[at] += yield from term.count(table, visible, is_whole=not len(hidden))
         return Statistics(documents, lengths, frequencies)
 
     # Ranking.
@@ -145,7 +145,9 @@ class Execution:
             ) is not None:
                 total += int(numpy.count_nonzero(mask))
                 matches += [(table, mask)] if request.rows else []
-        self._loader = None if request.load is None else Loader(self._snapshot, request.load)
+        self._loader = (
+            None if request.load is None else Loader(self._snapshot, request.load, is_legacy=request.search.is_legacy)
+        )
         self._pending.clear()
         is_in_key_order = not (nearest or request.grouping or request.statistics or request.sort_by is not None)
         is_in_key_order &= not request.is_scored or self._schema.score_field is None
@@ -187,13 +189,17 @@ class Execution:
 
     def _ungrouped(self, request: Rank, table: Table, mask: Array, sources: list[RowSource]) -> Array:
         """Add a source for the documents that can be grouped here, and return the others."""
-        positions, loader = mask.nonzero()[0], self._loader
+        loader, others = self._loader, NOTHING
         if request.grouping is None or loader is None or not can_group(table, request.grouping, loader):
-            return positions
-        if (irregular := loader.maybe_irregular(table, positions)) is not None:
-            (mask := mask.copy())[positions[irregular]] = False
+            return mask.nonzero()[0]
+        if (
+            table.columns[IRREGULAR].terms
+            and (irregular := loader.maybe_irregular(table, mask.nonzero()[0])) is not None
+        ):
+            others, mask = mask.nonzero()[0][irregular], mask.copy()
+            mask[others] = False
         sources.append(PartialGroups(table, mask, request.grouping, loader).take)
-        return positions[:0] if irregular is None else positions[irregular]
+        return others
 
     def _order(self, request: Rank, binding: Binding, scorer: Scorer | None, ranked: Ranked) -> Steps[None]:
         nearest, sort_by, in_range = binding.nearest, request.sort_by, {}

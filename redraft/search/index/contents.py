@@ -191,7 +191,8 @@ class Index:
 
     def _follow(self, limit: Work | None = None) -> float:
         """Take one step toward the current keys, and return its work."""
-        self.stale |= dict.fromkeys(() if self.stale else self._periods.not_covering(self.time_ms, SCANNED_KEYS))
+        for key in () if self.stale else self._periods.not_covering(self.time_ms, SCANNED_KEYS):
+            self.mark(key)
         work = self._reindex_some(limit) if self.stale else self._scan() if self._unscanned else 0
         if not (self.stale or self._unscanned):
             self.stale.clear()  # it does not shrink otherwise

@@ -39,7 +39,7 @@ rest."""
 SCORE = ("score", b"")
 """With SCORE_FIELD, this precedes the fingerprint."""
 
-SKETCH_SIZE = 512
+SKETCH_SIZE, MAX_CACHED_BYTES = 512, 32
 GAP = b"\0"
 """In a TEXT field's words, this separates values, and stands for a value without words."""
 EMPTY = b""
@@ -103,7 +103,12 @@ def _words(stopwords: Container[bytes], indexes_empty: bool, *values: bytes) -> 
 @cache
 def _term_hasher(language: str) -> Any:
     """The high half of a term's hash comes from the term, and the low half from its stem."""
-    return lru_cache(1 << 16)(lambda term: hash_of(term) << 32 | hash_of(stem_of(term, language) if language else term))
+
+    def hashed(term: bytes) -> int:
+        return hash_of(term) << 32 | hash_of(stem_of(term, language) if language else term)
+
+    cached = lru_cache(1 << 16)(hashed)
+    return lambda term: cached(term) if len(term) <= MAX_CACHED_BYTES else hashed(term)
 
 
 def terms_with_stem(column: Column, stem: bytes, language: str) -> list[int]:

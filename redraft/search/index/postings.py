@@ -46,6 +46,12 @@ def invert(column: Column) -> Steps[dict[str, Array]]:
     return {"starts": starts, "documents": documents, "frequencies": frequencies}
 
 
+def document_count(column: Column, code: int) -> int:
+    """The number of documents with a term."""
+    starts = column.derived["starts"]
+    return int(starts[code + 1] - starts[code])
+
+
 def postings_of(column: Column, codes: Array) -> Iterator[tuple[Array, Array]]:
     """Batches of the documents that have some terms, with their frequencies."""
     starts, documents, frequencies = map(column.derived.__getitem__, ("starts", "documents", "frequencies"))

@@ -9,7 +9,6 @@ import numpy
 
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT
-from redraft.keyspace.undo_log import DatabaseUndoLog
 from redraft.search.documents import Source, maybe_source, source_of
 from redraft.search.index.columns import Array
 from redraft.search.index.contents import Index
@@ -50,11 +49,8 @@ class Snapshot:
 
     def keep_documents(self, reader: Reader) -> None:
         """Make `source` independent of later writes, until `close`."""
-        self.reader, index = reader, self.index
-        index.old_values.open(reader)
-        if isinstance(undo_log := index.database.flushing, DatabaseUndoLog):  # its rollback gives no notice
-            for key in filter(index.__contains__, undo_log.saved):
-                index.old_values.save(key)
+        self.reader = reader
+        self.index.old_values.open(reader)
 
     def close(self) -> None:
         """Release the old values."""

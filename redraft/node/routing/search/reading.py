@@ -17,10 +17,7 @@ from redraft.node.searches.valkey_clients import needs_valkey_form
 from redraft.node.transactions.prediction.calls import Continuation, Continuing
 from redraft.search.messages import Answer, Load, Needs, Open, Request
 from redraft.search.schema import Schema, schema_of
-from redraft.search.work import MAX_WORK, NO_LIMIT, TOO_MUCH_WORK, Steps, finish, limited
-
-SHORT_WORK = 2000
-"""A search that could not be repeated after the loss of a snapshot first tries to finish within this."""
+from redraft.search.work import MAX_WORK, NO_LIMIT, SHORT_WORK, TOO_MUCH_WORK, Steps, finish, limited
 
 
 class Plan(NamedTuple):

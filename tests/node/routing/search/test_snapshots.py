@@ -9,6 +9,8 @@ from unittest import mock
 
 import pytest
 
+from redraft.levels import SEARCH_SNAPSHOTS
+from redraft.node.routing.search.shards import Shards
 from redraft.node.searches import snapshots, tasks
 from redraft.search.index import old_values
 from support.search import CATALOG, Caller, search_fleet
@@ -77,6 +79,24 @@ def test_a_transaction_sees_its_writes_before_a_long_search_but_not_those_after(
         assert call.replies()[4:] == []
         assert Caller(call.fleet)("EXISTS item:4") == 0
     assert call.replies()[-1] == [0, [1, b"item:4", [b"price", b"1"]], 1]
+
+
+def test_a_search_keeps_its_reply_if_its_transaction_then_flushes(call):
+    expected = call(SEARCH)
+    assert call("MULTI", SEARCH, ("EVAL", "return redis.call('FLUSHALL')", 0), "EXEC") == [expected, b"OK"]
+
+
+def test_a_search_keeps_a_document_that_a_field_ttl_takes_out_of_the_index(call):
+    for world in call.fleet.worlds.values():
+        world.settings.active_expire = False
+    call("FT.CREATE i FILTER exists(@live) SCHEMA x TAG", "HSET k x old live 1", "HPEXPIRE k 50 FIELDS 1 live")
+    with suspended():
+        call.send("FT.SEARCH i * RETURN 1 x")
+        call.fleet.settle()
+        call.fleet.pass_time(200)
+        assert Caller(call.fleet)(("EVAL", "return redis.call('FT.SEARCH', 'i', '*')", 0)) == [0]
+        Caller(call.fleet)("HSET k x new")
+    assert call.replies() == [[1, b"k", [b"x", b"old"]]]
 
 
 def test_a_search_outlasts_a_migration(call):
@@ -218,3 +238,13 @@ def test_a_sortable_tag_is_grouped_in_lower_case_unless_it_is_loaded(client):
     client.pipeline("FT.CREATE i SCHEMA c TAG SORTABLE", "HSET 1 c Rome", "HSET 2 c ROME")
     assert client("FT.AGGREGATE i * GROUPBY 1 @c") == [1, [b"c", b"rome"]]
     assert client("FT.AGGREGATE i * LOAD 1 @c GROUPBY 1 @c") == [2, [b"c", b"Rome"], [b"c", b"ROME"]]
+    with mock.patch.object(Shards, "level", SEARCH_SNAPSHOTS - 1):  # as the shards of older nodes do
+        assert client("FT.AGGREGATE i * GROUPBY 1 @c")[0] == 2
+
+
+def test_a_transaction_leaves_the_sealing_of_a_large_draft_to_the_background(client):
+    client("FT.CREATE i SCHEMA t TEXT")
+    client("EVAL", "for n = 1, 3000 do redis.call('HSET', n, 't', 'w' .. n) end", 0)
+    client.pipeline("MULTI", "SET k v", "FT.SEARCH i w7 NOCONTENT")
+    assert client("EXEC") == [b"OK", [1, b"7"]]
+    assert client.world.node.searches.tasks.work > 0
