@@ -244,7 +244,7 @@ def test_a_sortable_tag_is_grouped_in_lower_case_unless_it_is_loaded(client):
 
 def test_a_transaction_leaves_the_sealing_of_a_large_draft_to_the_background(client):
     client("FT.CREATE i SCHEMA t TEXT")
-    client("EVAL", "for n = 1, 3000 do redis.call('HSET', n, 't', 'w' .. n) end", 0)
+    client("EVAL", "for n = 1, 900 do redis.call('HSET', n, 't', (('w# a# b# c# d#'):gsub('#', n))) end", 0)
     client.pipeline("MULTI", "SET k v", "FT.SEARCH i w7 NOCONTENT")
     assert client("EXEC") == [b"OK", [1, b"7"]]
     assert client.world.node.searches.tasks.work > 0
