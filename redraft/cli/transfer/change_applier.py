@@ -26,7 +26,7 @@ from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards, select_database
 from redraft.cli.transfer.target_database import FieldDeadlines
 from redraft.cli.transfer.target_features import ALL_FEATURES, Features
-from redraft.cli.transfer.translation import ALREADY_DONE, translate_change
+from redraft.cli.transfer.translation import REPLACING_NAMES, is_already_done, translate_change
 from redraft.commands.table import TABLE
 from redraft.errors import CommandError
 from redraft.rdb.formats import Feature
@@ -65,15 +65,16 @@ class ChangeApplier:
         *,
         deadlines: Deadlines | None = None,
         protected: Collection[int] = (),
+        kept_names: Collection[bytes] = (),
         watch: ExpiryWatch | None = None,
         features: Features = ALL_FEATURES,
     ) -> None:
         """`name` is the marker name, random by default. `done` has each shard's applied offset from an earlier attempt.
-        `protected` lists the target databases with pre-existing keys, which must not be flushed or swapped. Raises
-        UserError."""
+        `protected` lists the target databases with pre-existing keys, which must not be flushed or swapped.
+        `kept_names` are its own indexes and aliases. Raises UserError."""
         self._deadlines = deadlines
         self._features = features
-        self._protected = protected
+        self._protected, self._kept_names = protected, kept_names
         self._watch = watch
         self._notify = notify
         self._connector = connector
@@ -120,6 +121,9 @@ class ChangeApplier:
                 continue
             if not positions and self._affects_protected(argv, target_db):
                 self._on_refused(argv, "it would affect keys that the target had before the import")
+                continue
+            if name in REPLACING_NAMES and argv[1] in self._kept_names and not _deletes_documents(argv):
+                self._notify(f"warning: the target keeps its own {quoted(argv[1])}; skipped {command_line(argv)}")
                 continue
             if not self._map_databases(argv, target_db):
                 continue
@@ -251,7 +255,7 @@ class ChangeApplier:
         self.databases.add(database)
 
     def _on_refused(self, argv: list[bytes], text: str) -> None:
-        if argv[0] in ALREADY_DONE and ALREADY_DONE[argv[0]] in text:
+        if is_already_done(argv, text):
             self._notify(f"warning: skipped {command_line(argv)}: {text}")
             return
         self.failed_count += 1

@@ -13,6 +13,7 @@ from redraft.cli.transfer.command_stream import Change
 from redraft.cli.transfer.deadlines import Deadlines
 from redraft.cli.transfer.file_source import FileSource
 from redraft.cli.transfer.loader import KEEP, Loader, check_target
+from redraft.cli.transfer.search_indexes import names_in_use
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards
 from redraft.cli.transfer.target_checks import EvictionWatch, occupied_databases
@@ -47,15 +48,18 @@ class FileImport:
         loader = Loader(
             self._connector, shards, existing, self._line, saved.found.keys.total(), saved.part, features, deadlines
         )
+        kept_names = names_in_use(self._connector) if saved.commands else set()
         loader.indexes.write(saved.found.indexes, self._selection)
         if deadlines is not None:
-            result = self._import_aof(Shards(self._connector, as_one=True), loader, deadlines)
+            result = self._import_aof(Shards(self._connector, as_one=True), loader, deadlines, kept_names)
         else:
             loader.load(saved.records())
             result = report.loader_fields(loader)
         return result | {"evicted": evictions.has_evicted()}
 
-    def _import_aof(self, shards: Shards, loader: Loader, deadlines: Deadlines) -> dict[str, Any]:
+    def _import_aof(
+        self, shards: Shards, loader: Loader, deadlines: Deadlines, kept_names: set[bytes]
+    ) -> dict[str, Any]:
         saved = self._saved
         occupied = occupied_databases(self._connector)
         if occupied & saved.databases:
@@ -68,6 +72,7 @@ class FileImport:
             self._notify,
             deadlines=deadlines,
             protected=occupied,
+            kept_names=kept_names,
             features=loader.features,
         )
         with deadlines.warning_if_interrupted():

@@ -54,6 +54,17 @@ class IndexWriter:
         except RefusedError:  # if it exists after all, creating it reports that
             return None
 
+    def _create(self, argv: list[bytes]) -> None:
+        """An old RediSearch shows a default SCORE_FIELD, which a cluster below feature level 34 refuses."""
+        try:
+            self._target(*argv)
+        except RefusedError as error:
+            at = argv.index(b"SCORE_FIELD") if b"SCORE_FIELD" in argv else 0
+            if not at or argv[at + 1 : at + 2] != [b"__score"] or "SCORE_FIELD" not in str(error):
+                raise
+            self._target(*argv[:at], *argv[at + 2 :])
+            self._notify(f"warning: index {quoted(argv[1])} ignores the field __score: {error}")
+
     def _write(self, index: SourceIndex) -> None:
         name = quoted(index.name)
         omitted = [f"index {name}: redraft has no {each}" for each in index.omitted]
@@ -65,7 +76,7 @@ class IndexWriter:
             self.errors.append(f"index {name}: the source's FT.INFO has an unknown form or lacks parameters")
         else:
             for argv in index.commands:
-                self._target(*argv)
+                self._create(argv)
             self.created.append(index.name)
             self.errors += omitted
         for alias in index.aliases:

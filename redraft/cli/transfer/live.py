@@ -28,7 +28,7 @@ from redraft.cli.transfer.replay import Replay
 from redraft.cli.transfer.replica_link import BacklogLostError, ReplicaLink
 from redraft.cli.transfer.resume_offset import StreamPosition
 from redraft.cli.transfer.scan_source import ScanSource
-from redraft.cli.transfer.search_indexes import index_names, read_indexes
+from redraft.cli.transfer.search_indexes import index_names, names_in_use, read_indexes
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards
 from redraft.cli.transfer.source import Source
@@ -125,6 +125,7 @@ class LiveImport:
         applier = ChangeApplier(
             self._connector, shards, self._selection, self._notify, name, [position.offset for position in done],
             deadlines=deadlines, protected=protected, watch=self._watch, features=self._features,
+            kept_names=() if done else names_in_use(self._connector),
         )  # fmt: skip
         self._link.start()
         try:

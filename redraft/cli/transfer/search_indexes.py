@@ -9,7 +9,7 @@ from contextlib import suppress
 from itertools import chain
 from typing import Any
 
-from redraft.cli.common.client import NodeClient, RefusedError
+from redraft.cli.common.client import Connector, NodeClient, RefusedError
 from redraft.cli.transfer.source import read_info
 from redraft.rdb.search_module import DEFAULT_EF_RUNTIME, DEFAULT_FIELDS, PHONETICS, SYNONYMS, SourceIndex, with_count
 from redraft.resp.quoting import quoted
@@ -30,6 +30,16 @@ def index_names(node: NodeClient) -> list[bytes]:
         if "unknown command" not in str(error):
             raise
         return []
+
+
+def names_in_use(connector: Connector) -> set[bytes]:
+    """The indexes and aliases of a redraft, as far as the user may see them. Raises UserError."""
+    found: set[bytes] = set()
+    with connector() as node, suppress(RefusedError):
+        found.update(names := index_names(node))
+        for name in names:
+            found.update(_fields(node("FT.INFO", name)).get(b"aliases", ()))
+    return found
 
 
 def read_indexes(node: NodeClient, notify: Callable[[str], None]) -> list[SourceIndex]:

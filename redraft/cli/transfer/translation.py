@@ -40,11 +40,20 @@ _INDEX_COMMANDS = {
     b"FT._CREATEIFNX": b"FT.CREATE", b"FT._ALTERIFNX": b"FT.ALTER", b"FT._DROPINDEXIFX": b"FT.DROPINDEX",
     b"FT._DROPIFX": b"FT.DROPINDEX", b"FT._ALIASADDIFNX": b"FT.ALIASUPDATE", b"FT._ALIASDELIFX": b"FT.ALIASDEL",
 }  # fmt: skip
-ALREADY_DONE = {
+_ALREADY_DONE = {
     b"FT.CREATE": "Index already exists", b"FT.ALTER": "Duplicate field", b"FT.DROPINDEX": "Unknown index name",
     b"FT.ALIASDEL": "Alias does not exist",
 }  # fmt: skip
 """The errors that a replica ignores, because these commands are logged in conditional forms."""
+REPLACING_NAMES = (b"FT.DROPINDEX", b"FT.ALIASUPDATE", b"FT.ALIASDEL")
+_FIELD_TYPES = (b"TEXT", b"TAG", b"NUMERIC", b"GEO", b"VECTOR")
+
+
+def is_already_done(argv: Argv, error: str) -> bool:
+    """Whether an error means that the target has a command's effect. One duplicate fails all fields of FT.ALTER."""
+    if argv[0] == b"FT.ALTER" and sum([each.upper() in _FIELD_TYPES for each in argv[2:]]) > 1:
+        return False
+    return argv[0] in _ALREADY_DONE and _ALREADY_DONE[argv[0]] in error
 
 
 def translate_change(change: Change, features: Features = ALL_FEATURES) -> list[tuple[int, Argv]]:

@@ -11,10 +11,12 @@ import pytest
 import redis
 
 from redraft.cli.common.client import RefusedError
+from redraft.cli.transfer.index_writer import IndexWriter
 from redraft.cli.transfer.search_indexes import command_lines, read_indexes
 from redraft.node.routing.search.definitions import parse_definition
 from redraft.rdb import writer
 from redraft.rdb.file import FileReader, ModuleMetadata
+from redraft.rdb.search_module import SourceIndex
 from redraft.shard.entry import pack
 
 
@@ -68,14 +70,27 @@ def test_an_import_names_what_it_leaves_out_and_replays_index_commands(server, r
     assert ((done := run(saved, "--json")).status, json.loads(done.out)["index-errors"]) == (4, errors)
     log = (
         "_FT._CREATEIFNX old SCHEMA a TAG|HSET u:1 age 2|_FT._DROPINDEXIFX old _FORCEKEEPDOCS|FT._DROPIFX none|"
-        "FT._ALTERIFNX users SCHEMA ADD age NUMERIC|_FT._ALIASADDIFNX new users|_FT._ALIASDELIFX live"
+        "FT._ALTERIFNX users SCHEMA ADD age NUMERIC|_FT._ALIASADDIFNX new users|_FT._ALIASDELIFX live|"
+        "_FT._ALIASADDIFNX brief users|_FT._ALIASDELIFX brief|_FT._DROPINDEXIFX users _FORCEKEEPDOCS"
     )
     with redis.Redis("127.0.0.1", server.port, protocol=2) as client:
         for options in ((), ("--exclude", "x")):
             assert run(saved + b"".join(pack((*words(each),)) for each in log.split("|")), *options).status == 0
             assert client.execute_command("FT.SEARCH", "new", "@age:[2 2]", "NOCONTENT") == [1, b"u:1"]
-            assert client.execute_command("FT.INFO", "users")[-3] == [b"new"]
+            assert client.execute_command("FT.INFO", "users")[-3] == [b"live", b"new"]  # the target had the first
             assert client.execute_command("FT._LIST") == [b"users"]
+    assert run(saved + pack((*words("FT._ALTERIFNX users SCHEMA ADD age NUMERIC city TAG"),))).status == 4
+
+
+def test_an_older_cluster_gets_an_index_without_the_default_score_field():
+    def target(*argv):
+        if argv[0] == "FT.INFO" or b"SCORE_FIELD" in argv:
+            raise RefusedError("ERR the option SCORE_FIELD is not supported")
+        created.append([*argv])
+
+    created, index = [], SourceIndex(b"i", [words("FT.CREATE i SCORE_FIELD __score SCHEMA a TAG")], [], [])
+    IndexWriter(target, print)._write(index)
+    assert created == [words("FT.CREATE i SCHEMA a TAG")]
 
 
 def words(*parts):
