@@ -142,7 +142,7 @@ def test_migrations_are_cancelled_in_reverse_order_so_that_none_starts(
 ) -> None:
     cluster = Cluster(([3, 4, 5], [row(2, "done"), row(3, "copies"), row(4, "waits"), row(5, "waits")]))
     cluster.once_asked = [([], [row(2, "done"), *(row(number, "cancelled") for number in (3, 4, 5))])]
-    monkeypatch.setattr(command_line, "FailoverClient", lambda _: nullcontext(cluster))
+    monkeypatch.setattr(command_line, "FailoverClient", lambda _, **options: nullcontext(cluster))
     assert command_line.run("cancel", words) == 0
     assert cluster.asked == ["CANCEL 5", "CANCEL 4", "CANCEL 3"]
     reported = [f"move {number} was cancelled: the slots 0-4095 were not migrated" for number in (3, 4, 5)]
@@ -302,7 +302,7 @@ def test_an_empty_migration_list_is_reported(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(command_line, "_change", lambda *_: [])
-    monkeypatch.setattr(command_line, "FailoverClient", nullcontext)
+    monkeypatch.setattr(command_line, "FailoverClient", lambda connector, **options: nullcontext(connector))
     assert command_line.run("moves", ["-a", "127.0.0.1:1"]) == 0
     assert capsys.readouterr().out == "no slots have moved\n"
 
