@@ -18,6 +18,7 @@ import pytest
 
 import redraft
 from redraft.common.text_parser import TextParser
+from redraft.search import query_syntax
 
 PACKAGE = Path(redraft.__file__).parent
 POSSESSIVE = re.compile(r"(?:\A|[)}])(?:[*+?]|\{[0-9,]+\})\+")
@@ -88,3 +89,9 @@ def test_possessive_quantifiers_repeat_only_a_character_or_an_atomic_group():
         assert [each for each in patterns if not is_portable(each)] == [], path
         checked.append(path.name)
     assert "query_syntax.py" in checked
+
+
+@pytest.mark.parametrize("is_first_dialect", [False, True])
+@pytest.mark.parametrize("is_legacy", [False, True])
+def test_the_query_grammars_are_portable(is_first_dialect, is_legacy):
+    assert {*map(is_portable, patterns_in(query_syntax._parser(is_first_dialect, is_legacy)))} == {True}

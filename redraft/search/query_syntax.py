@@ -40,6 +40,7 @@ _TERMINALS = {
 _ANY_QUOTED = rf"(?:{_QUOTED}|(?<![0-9A-Za-z_\x80-\xff]){_SINGLE_QUOTED})"
 _WORD = rf"%%%\$?{_NAME}%%%|%%\$?{_NAME}%%|%\$?{_NAME}%|\*?\$?{_NAME}\*?"
 _STRAY_BACKSLASH = r"\\(?=[0-9A-Za-z])"
+_STRICT_NAME = rf"(?>(?!{_STRAY_BACKSLASH}){WORD_BYTE})++"
 _NUMBER = rf"(?:-\d++(?:\.\d++)?|\d++\.\d++)(?!{WORD_BYTE})\*?"
 """A word, although it has punctuation."""
 _QUOTED_AFFIX = rf"\*{_ANY_QUOTED}\*?|{_ANY_QUOTED}\*"
@@ -229,7 +230,7 @@ class _Negations(AllOf):
 def _parser(is_first_dialect: bool, is_legacy: bool) -> TextParser:
     terminals = _TERMINALS | {"PHRASE.5": _ANY_QUOTED, "WORD.4": _WORD}
     if not is_legacy:  # a backslash before a letter or digit is punctuation
-        terminals["WORD.4"] = f"{_NUMBER}|" + _WORD.replace(_NAME, rf"(?:(?!{_STRAY_BACKSLASH}){WORD_BYTE})++")
+        terminals["WORD.4"] = f"{_NUMBER}|" + _WORD.replace(_NAME, _STRICT_NAME)
         terminals["SPACE"] += f"|{_STRAY_BACKSLASH}"
         if is_first_dialect:  # `(@a:'w') (@b:'x')` has no pattern
             terminals |= {"PHRASE.5": _QUOTED, "PATTERN.8": rf"w(?!'\)){_SINGLE_QUOTED}"}

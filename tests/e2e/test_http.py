@@ -40,11 +40,8 @@ def test_a_server_serves_http_and_shuts_down_cleanly(start: Callable[..., Server
     idle.close()
 
 
-def test_the_first_successful_probe_records_the_revision(
-    start: Callable[..., Server], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("REDRAFT_REVISION", "db-1")
-    server = start("--http-port", "0", directory=tmp_path / "node")
+def test_the_first_successful_probe_records_the_revision(start: Callable[..., Server], tmp_path: Path) -> None:
+    server = start("--http-port", "0", directory=tmp_path / "node", env={"REDRAFT_REVISION": "db-1"})
     assert fetch(server.wait_http_port(), "GET", "/readyz?shards=any").status == 200
     server.kill()
     with DataDirectory(tmp_path / "node") as directory:

@@ -19,7 +19,7 @@ _VECTOR_OPTIONS = {
     b"DATA_TYPE": b"TYPE", b"DIM": b"DIM", b"DIMENSIONS": b"DIM", b"DISTANCE_METRIC": b"DISTANCE_METRIC", b"M": b"M",
     b"EF_CONSTRUCTION": b"EF_CONSTRUCTION", b"EF_RUNTIME": b"EF_RUNTIME",
 }  # fmt: skip
-_VALKEY_PUNCTUATION = frozenset(b"!\"#$%&'()*+,-./:;<=>?@[\\]^{|}~")
+_VALKEY_PUNCTUATION = frozenset(b"!\"#$%&'()*,+-./:;<=>?@[\\]^{|}~")
 
 
 def index_names(node: NodeClient) -> list[bytes]:
