@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from redraft.common.text_parser import TextError, TextParser
 from redraft.errors import CommandError
-from redraft.search.functions import FUNCTIONS, Value, calculate, compare, is_true
+from redraft.search.functions import FUNCTIONS, Value, calculate, compare, compare_strictly, is_true
 from redraft.search.query_syntax import substituted
 from redraft.search.words import unescaped
 from redraft.search.work import Work
@@ -163,7 +163,7 @@ class _ConditionBuilder(_Builder):
         return super().both([_false_without(each, each) for each in operands])
 
     def comparison(self, children: list[Any]) -> Expression:
-        return _false_without(super().comparison(children), children[0], children[2])
+        return _false_without(self._binary(compare_strictly, *children), children[0], children[2])
 
     def parameter(self, children: list[str]) -> Expression:
         raise CommandError("ERR the FILTER of an index has no parameters")

@@ -83,6 +83,14 @@ def compare(sign: str, left: Value, right: Value) -> float:
     return float(order != "=" if sign == "!=" else order in sign)
 
 
+def compare_strictly(sign: str, left: Value, right: Value) -> float:
+    """Like `compare`, but a number and other text have no order. Raises CommandError."""
+    for number, text in ((left, right), (right, left)) if sign[0] in "<>" else ():
+        if isinstance(number, float) and isinstance(text, bytes) and as_number(text) is None:
+            raise CommandError(f"Could not convert an operand of {sign} to a number")
+    return compare(sign, left, right)
+
+
 def _power(base: float, exponent: float) -> float:
     try:
         return portable_math.power(base, exponent)

@@ -35,14 +35,17 @@ _TERMINALS = {
     "COMPARISON.6": rf"@{_NAME}\s*+(?:[=!<>]=|[<>])\s*+[-+]?\$?[\w.]++(?:(?<=[eE])[-+]\d++)?",
     "BRACES.5": rf"\{{{_CHOICE}(?>\|{_CHOICE})*+\}}",
     "BRACKETS.5": r"\[[^\]]*+\]",
-    "SPACE": r"(?>[\x00-\x20!#&+,.\/<>?^`\x7f]|=(?!>))++|'",
 }
+_SPACE = r"(?>[\x00-\x20!#&+,.\/<>?^`\x7f]|=(?!>))"
 _ANY_QUOTED = rf"(?:{_QUOTED}|(?<![0-9A-Za-z_\x80-\xff]){_SINGLE_QUOTED})"
 _WORD = rf"%%%\$?{_NAME}%%%|%%\$?{_NAME}%%|%\$?{_NAME}%|\*?\$?{_NAME}\*?"
 _STRAY_BACKSLASH = r"\\(?=[0-9A-Za-z])"
 _STRICT_NAME = rf"(?>(?!{_STRAY_BACKSLASH}){WORD_BYTE})++"
-_NUMBER = rf"(?:-\d++(?:\.\d++)?|\d++\.\d++)(?!{WORD_BYTE})\*?"
-"""A word, although it has punctuation."""
+_FIRST_NUMBER = rf"-?\d++(?:\.\d++)?(?:[eE]-?\d++)?(?!{WORD_BYTE})\*?"
+_NUMBER = rf"[-+]?(?:\d++(?:\.\d*+)?|\.\d++)(?:[eE][-+]?\d++)?(?!{WORD_BYTE})\*?"
+"""A word, although it has punctuation. Dialect 1 has fewer forms."""
+_HYPHEN_PREFIX = rf"(?<=[*0-9A-Za-z_\x80-\xff])-\*(?!{WORD_BYTE}|[$\x22'])"
+"""The end of `wi-*`, which would otherwise exclude every document."""
 _QUOTED_AFFIX = rf"\*{_ANY_QUOTED}\*?|{_ANY_QUOTED}\*"
 _COMMON = """
 start: top [KNN] [ATTRIBUTES]
@@ -70,7 +73,8 @@ _WHOLE_QUOTED = re.compile(rf"{_QUOTED}|w?{_SINGLE_QUOTED}".encode()).fullmatch
 _TRIMMED = re.compile(rb"(?>\\[\s\S]|\S|\s++(?=\S))*+").match
 _RANGE_WORDS = re.compile(rb"\(\s*+[^\s,(]++|[^\s,]++").findall
 _COMPARISON = re.compile(rf"@({_NAME})\s*([=!<>]=?)\s*(.*)".encode())
-_DECIMAL = re.compile(rb"(\d++)\.(\d++\*?)").fullmatch
+_IS_NUMBER = re.compile(_NUMBER.encode()).fullmatch
+_NUMBER_PARTS = re.compile(rb"\w++\*?").findall
 _ATTRIBUTE = re.compile(rb"\s*+\$(\w++)\s*+:\s*+(\S++)\s*+")
 
 
@@ -105,9 +109,12 @@ def _nearest(clause: str, attributes: dict[bytes, bytes]) -> query.Nearest:
 
 
 def _word(text: bytes) -> Node:
-    """A document has a decimal number as two words, unless its point is escaped."""
-    found = _DECIMAL(text)
-    return AnyOf([Word(text), AllOf([*map(Word, found.groups())])]) if found else Word(text)
+    """A document has a number such as `3.5` or `+1e-3` in parts, unless its punctuation is escaped."""
+    if text == b"-*":
+        raise TextError("Syntax error: the hyphen at the end of a prefix needs a backslash")
+    if text.startswith(b"-") or not _IS_NUMBER(text) or (parts := _NUMBER_PARTS(text)) == [text]:
+        return Word(text)
+    return AnyOf([Word(text), AllOf([*map(Word, parts)])])
 
 
 def _choice(text: bytes) -> Word | Phrase | Pattern:
@@ -228,10 +235,11 @@ class _Negations(AllOf):
 
 @cache
 def _parser(is_first_dialect: bool, is_legacy: bool) -> TextParser:
-    terminals = _TERMINALS | {"PHRASE.5": _ANY_QUOTED, "WORD.4": _WORD}
+    terminals = _TERMINALS | {"PHRASE.5": _ANY_QUOTED, "WORD.4": _WORD, "SPACE": f"{_SPACE}++|'"}
     if not is_legacy:  # a backslash before a letter or digit is punctuation
-        terminals["WORD.4"] = f"{_NUMBER}|" + _WORD.replace(_NAME, _STRICT_NAME)
-        terminals["SPACE"] += f"|{_STRAY_BACKSLASH}"
+        number = _FIRST_NUMBER if is_first_dialect else _NUMBER
+        terminals["WORD.4"] = f"{number}|{_HYPHEN_PREFIX}|" + _WORD.replace(_NAME, _STRICT_NAME)
+        terminals["SPACE"] = f"(?>(?!{number}){_SPACE})++|'|{_STRAY_BACKSLASH}"
         if is_first_dialect:  # `(@a:'w') (@b:'x')` has no pattern
             terminals |= {"PHRASE.5": _QUOTED, "PATTERN.8": rf"w(?!'\)){_SINGLE_QUOTED}"}
         else:

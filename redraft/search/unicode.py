@@ -9,18 +9,21 @@ import re
 from collections.abc import Callable
 from functools import cache, partial
 from pathlib import Path
+from typing import Literal
 
 import msgspec
 
 _SIGMA, _FINAL_SIGMA = "\N{GREEK CAPITAL LETTER SIGMA}", "\N{GREEK SMALL LETTER FINAL SIGMA}"
+_SMALL_SIGMAS = _FINAL_SIGMA.encode(), "\N{GREEK SMALL LETTER SIGMA}".encode()
 
 Ranges = list[tuple[int, int]]
 
 
 class _Tables(msgspec.Struct, frozen=True):
     lower: dict[str, str]
-    """Without ASCII, as is `upper`."""
+    """Without ASCII, as are `upper` and `fold`."""
     upper: dict[str, str]
+    fold: dict[str, str]
     letters: Ranges
     cased: Ranges
     ignorable: Ranges
@@ -37,8 +40,8 @@ def _class_of(ranges: Ranges) -> str:
 
 
 @cache
-def _converter(*, to_upper: bool) -> Callable[[str], str]:
-    table = _tables().upper if to_upper else _tables().lower
+def _converter(name: Literal["lower", "upper", "fold"]) -> Callable[[str], str]:
+    table: dict[str, str] = getattr(_tables(), name)
     # A pattern tests the characters beyond 16 bits one by one, so it takes them all.
     candidates = _class_of([*[(each, each) for each in map(ord, table) if each <= 0xFFFF], (0x10000, 0x10FFFF)])
     return partial(re.compile(candidates).sub, lambda found: table.get(found[0], found[0]))
@@ -66,14 +69,39 @@ def lowered(text: bytes) -> bytes:
         return text.lower()
     if _SIGMA in (letters := characters(text.lower())):
         letters = _final_sigmas().sub(rf"\1{_FINAL_SIGMA}", letters)
-    return _converter(to_upper=False)(letters).encode(errors="surrogateescape")
+    return _converter("lower")(letters).encode(errors="surrogateescape")
 
 
 def uppered(text: bytes) -> bytes:
     """Like `lowered`, in upper case."""
     if text.isascii():
         return text.upper()
-    return _converter(to_upper=True)(characters(text.upper())).encode(errors="surrogateescape")
+    return _converter("upper")(characters(text.upper())).encode(errors="surrogateescape")
+
+
+def folded(text: bytes) -> bytes:
+    """Like `lowered`, with full case folding, in which `ß` becomes `ss`."""
+    if text.isascii():
+        return text.lower()
+    return _converter("fold")(characters(text.lower())).encode(errors="surrogateescape")
+
+
+def has_sigma(text: bytes) -> bool:
+    """Whether a text has a small sigma, the only letter whose lower case depends on its place in a word."""
+    return _SMALL_SIGMAS[0] in text or _SMALL_SIGMAS[1] in text
+
+
+def without_final_sigmas(text: bytes) -> bytes:
+    """A text with the ordinary small sigma in place of the final one."""
+    return text.replace(*_SMALL_SIGMAS)
+
+
+def spellings(text: bytes) -> list[bytes]:
+    """A lower-case text, and its other forms with and without final sigmas."""
+    if not has_sigma(text):
+        return [text]
+    plain = without_final_sigmas(text)
+    return sorted({text, plain, lowered(plain.replace(_SMALL_SIGMAS[1], _SIGMA.encode()))})
 
 
 def is_letters(word: bytes) -> bool:

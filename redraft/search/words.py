@@ -10,6 +10,7 @@ from redraft.search.unicode import is_letters, lowered
 
 WORD_BYTE = r"(?>[0-9A-Za-z_\x80-\xff]|\\[^\x00])"
 _WORDS = re.compile(f"{WORD_BYTE}++".encode()).findall
+_DOLLAR = re.compile(rb"(\\.)|\$", re.DOTALL)
 _ESCAPE = re.compile(rb"\\(.)", re.DOTALL)
 _QUERY_ESCAPE = re.compile(rb"\\([^0-9A-Za-z])")
 _SEPARATED = bytes(byte if _WORDS(bytes((byte,))) else 32 for byte in range(256))
@@ -29,6 +30,12 @@ def words_of(text: bytes) -> list[bytes]:
     """The words of a text, none of which has a zero byte."""
     text = lowered(text)
     return list(map(unescaped, _WORDS(text))) if b"\\" in text else text.translate(_SEPARATED).split()
+
+
+def readings_of(phrase: bytes, dialect: int) -> list[list[bytes]]:
+    """The words of a phrase. From dialect 2 on, a `$` may also stand for one that a document has escaped."""
+    escaped = _DOLLAR.sub(lambda found: found[1] or rb"\$", phrase) if dialect > 1 else phrase
+    return [*map(words_of, dict.fromkeys((phrase, escaped)))]
 
 
 @cache

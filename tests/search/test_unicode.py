@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from redraft.search.unicode import is_letters, lowered, uppered
+from redraft.search.unicode import folded, is_letters, lowered, uppered
 from support.search import Caller, search_fleet
 
 GARAY_CAPITAL, GARAY_SMALL = "\U00010d50", "\U00010d70"
@@ -40,9 +40,27 @@ def test_old_characters_convert_as_in_python():
     for text in old + ["".join(random.choices([*"ΣΣa'. \u0301", random.choice(old)], k=6)) for _ in range(3000)]:
         expected = text.lower().encode(), text.upper().encode(), text.isalpha()
         assert (lowered(text.encode()), uppered(text.encode()), is_letters(text.encode())) == expected, ascii(text)
+        assert folded(text.encode()) == text.casefold().encode(), ascii(text)
 
 
 def test_an_index_folds_the_case_of_new_letters():
     call = Caller(search_fleet("one node"))
     call("FT.CREATE shop SCHEMA name TEXT tags TAG", ("HSET", "k1", "name", GARAY_CAPITAL, "tags", GARAY_CAPITAL))
     assert [call.ids(each) for each in (GARAY_SMALL, f"@tags:{{{GARAY_SMALL}}}")] == ["1", "1"]
+
+
+def test_a_sortable_field_is_grouped_and_sorted_with_full_case_folding():
+    call = Caller(search_fleet("one shard"))
+    call("FT.CREATE shop SCHEMA t TAG SORTABLE", "HSET k1 t Gruß", "HSET k2 t GRUSS", "HSET k3 t Grut")
+    assert call("FT.AGGREGATE shop * GROUPBY 1 @t") == [2, [b"t", b"gruss"], [b"t", b"grut"]]
+    assert call.ids("*", "SORTBY", "t") == "123"
+
+
+def test_a_sigma_matches_both_of_its_small_forms():
+    call = Caller(search_fleet("one shard"))
+    call("FT.CREATE shop SCHEMA t TEXT NOSTEM t AS g TAG t AS cased TAG CASESENSITIVE")
+    call("HSET k1 t ΦΩΣ", "HSET k2 t φωσ", "HSET k3 t ΦΩΣΦΩ", "HSET k4 t φως")
+    expected = dict.fromkeys(("ΦΩΣ", "φωσ", "*Σ"), "124") | dict.fromkeys(("ΦΩΣ*", "φωσ*", "*ΩΣ*", "w'*ΩΣ*'"), "1234")
+    for form in ("%s", "@g:{%s}"):
+        assert {each: "".join(sorted(call.ids(form % each))) for each in expected} == expected
+    assert [call.ids(f"@cased:{{{each}}}") for each in ("φως", "φως*", "*ως")] == ["4"] * 3

@@ -25,12 +25,14 @@ from redraft.search.numbers import maybe_number, maybe_point
 from redraft.search.query import Node, Pattern, Phrase, Word
 from redraft.search.query_syntax import affix_of, distance_name, parse_query, substituted
 from redraft.search.schema import GEO, NUMERIC, TAG, TEXT, VECTOR, Field, Schema
-from redraft.search.unicode import lowered
+from redraft.search.unicode import has_sigma, lowered, spellings, without_final_sigmas
 from redraft.search.vectors import maybe_vector
-from redraft.search.words import stem_of, unescaped, unescaped_in_query, words_of
+from redraft.search.words import readings_of, stem_of, unescaped, unescaped_in_query
 from redraft.search.work import Work
 
 METERS = {b"m": 1.0, b"km": 1000.0, b"mi": 1609.34, b"ft": 0.3048}
+MAX_RADIUS_M = 1e8
+"""It covers the earth."""
 VECTOR_ATTRIBUTES = (b"yield_distance_as", b"ef_runtime", b"epsilon", b"hybrid_policy", b"batch_size")
 """All but the first only tune an approximate search."""
 MIN_STEMMED_BYTES = 4
@@ -42,6 +44,7 @@ MAX_WEIGHT = 1e100
 """An overflow could make a score NaN, which has no order."""
 
 
+_Test = Callable[[bytes], object]
 Slop = tuple[int, bool]
 """`$slop` and `$inorder`."""
 NO_SLOP = -1, False
@@ -89,7 +92,8 @@ class Binding:
         self.distances: dict[bytes, WithinDistance] = {}
         """The vector ranges that yield their distances, by name."""
         self.parsed = parsed = parse_query(search.text, search.dialect, is_legacy=search.is_legacy)
-        conditions = [self._bind(parsed.filter, self._searched(schema.text_fields())) or AnyOf()]
+        self._default_scope = self._searched(schema.text_fields())
+        conditions = [self._bind(parsed.filter, self._default_scope) or AnyOf()]
         conditions += [self._range(query.Range(*each), {}) for each in search.ranges]
         conditions += [] if search.keys is None else [matchers.Keys(search.keys)]
         self.matcher = matchers.AllOf(conditions) if len(conditions) > 1 else conditions[0]
@@ -142,7 +146,7 @@ class Binding:
                 return matchers.Not(matchers.Present((TERMS if field.kind == TEXT else VALUES, name)))
             case query.Scoped(names, child):
                 named = [self.field(each, TEXT) for each in dict.fromkeys(names)]
-                if not self.search.is_legacy:
+                if self.search.dialect == 1 and not self.search.is_legacy:
                     outer = {each.name for each in scope}
                     named = [each for each in named if each.name in outer]
                 return self._bind(child, self._searched(named), slop)
@@ -226,23 +230,35 @@ class Binding:
 
     # Words and tags.
 
-    def _maybe_expansion(self, node: Word | Pattern, normalize: Callable[[bytes], bytes]) -> Expansion | None:
+    def _spellings(self, term: bytes, *, keeps_case: bool = False) -> list[bytes]:
+        return [term] if keeps_case or self.search.is_legacy else spellings(term)
+
+    def _any_spelling(self, word: bytes) -> Expansion:
+        return partial(expansions.equal_to, self._spellings(word))
+
+    def _maybe_expansion(self, node: Word | Pattern, *, keeps_case: bool = False) -> Expansion | None:
         """A function that finds the terms for a pattern, or for a word with `*`."""
-        text, work = node.text, self.work
+        normalize = bytes if keeps_case else lowered
         if isinstance(node, Pattern):
-            if len(pattern := normalize(self.value(text)).replace(b"[", b"\\[")) > MAX_PATTERN_BYTES:
+            if len(pattern := normalize(self.value(node.text)).replace(b"[", b"\\[")) > MAX_PATTERN_BYTES:
                 raise CommandError(f"ERR a pattern may have at most {MAX_PATTERN_BYTES} bytes")
-            work.charge(5 * len(pattern))
-            return partial(expansions.matching, glob.matcher(pattern), 1 + len(pattern) / 16)
-        is_open_left, part, is_open_right = affix_of(text)
+            self.work.charge(5 * len(pattern))
+            return self._scan(glob.matcher, pattern, 1 + len(pattern) / 16, keeps_case=keeps_case)
+        is_open_left, part, is_open_right = affix_of(node.text)
         if not (is_open_left or is_open_right):
             return None
         if not (part := normalize(self.literal(part))):
             raise CommandError("Syntax error: * needs a part of a word or tag")
-        if not is_open_left:
-            return partial(expansions.starting_with, part)
-        test = (lambda term: part in term) if is_open_right else (lambda term: term.endswith(part))
-        return partial(expansions.matching, test, 0.2)
+        if is_open_left:
+            return self._scan(_containing if is_open_right else _ending_with, part, 0.2, keeps_case=keeps_case)
+        continued = [each[:-1] for each in self._spellings(part + b"a", keeps_case=keeps_case)]
+        return partial(expansions.starting_with, sorted({*self._spellings(part, keeps_case=keeps_case), *continued}))
+
+    def _scan(self, test_for: Callable[[bytes], _Test], text: bytes, cost: float, *, keeps_case: bool) -> Expansion:
+        if keeps_case or self.search.is_legacy or not has_sigma(text):
+            return partial(expansions.matching, test_for(text), cost)
+        test = test_for(without_final_sigmas(text))
+        return partial(expansions.matching, lambda term: test(without_final_sigmas(term)), cost + 0.3)
 
     def _word(self, node: Word | Pattern, scope: Sequence[Field]) -> Matcher | None:
         if isinstance(node, Word) and node.text.startswith(b"%"):
@@ -250,7 +266,7 @@ class Binding:
             word = lowered(self.literal(node.text[edits:-edits]))
             self.work.charge(2 * len(word))
             return self._term(scope, expansions.similar_to(word, edits))
-        if (expand := self._maybe_expansion(node, lowered)) is not None:
+        if (expand := self._maybe_expansion(node)) is not None:
             return self._term(scope, expand)
         if not (word := lowered(self.literal(node.text))):
             return self._empty(scope)
@@ -260,7 +276,7 @@ class Binding:
         if not (self.search.is_verbatim or self.search.is_legacy):
             return self._forms(word, stem, scope)
         stemmed = partial(expansions.variants_of, word, stem, self._schema.language)
-        return self._term(scope, _only(word), None if self.search.is_verbatim else stemmed)
+        return self._term(scope, self._any_spelling(word), None if self.search.is_verbatim else stemmed)
 
     def _forms(self, word: bytes, stem: bytes, scope: Sequence[Field]) -> Matcher:
         """As in RediSearch, the word, the words derived from its stem, and the stem each have a score. A document with
@@ -272,7 +288,7 @@ class Binding:
         ]
         excluded = (stem, word) if len(word) < MIN_STEMMED_BYTES else (stem,)
         derived = partial(expansions.derived_from, stem, excluded, self._schema.language)
-        terms = [self._term(scope, _only(word)), self._term(lighter, derived)]
+        terms = [self._term(scope, self._any_spelling(word)), self._term(lighter, derived)]
         return matchers.AnyTerm(terms if stem == word else [*terms, self._term(fields, _only(stem))])
 
     def _term(self, scope: Sequence[Field], plain: Expansion, stemmed: Expansion | None = None) -> Term:
@@ -284,25 +300,36 @@ class Binding:
     def _phrase(self, text: bytes, scope: Sequence[Field]) -> Matcher | None:
         if not text:
             return self._empty(scope)
-        words = [each for each in words_of(text) if each not in self.stopwords]
-        terms = [self._term(scope, _only(each)) for each in dict.fromkeys(words)]
-        return matchers.Phrase(terms, words, scope) if len(words) > 1 else terms[0] if terms else None
+        found: list[Matcher] = [
+            matchers.Phrase([self._term(scope, _only(each)) for each in dict.fromkeys(words)], words, scope)
+            if len(words) > 1
+            else self._term(scope, self._any_spelling(words[0]))
+            for words in self.readings(text)
+        ]
+        return AnyOf(found) if len(found) > 1 else found[0] if found else None
+
+    def readings(self, phrase: bytes) -> list[list[bytes]]:
+        """The sequences of words that a phrase matches; none if it has only stopwords and punctuation."""
+        readings = readings_of(phrase, 1 if self.search.is_legacy else self.search.dialect)
+        found = [[each for each in words if each not in self.stopwords] for words in readings]
+        return found if all(found) else [*filter(None, found[:1])]
 
     def _empty(self, fields: Sequence[Field]) -> Matcher:
-        if not any("INDEXEMPTY" in each.flags for each in fields):
+        if fields is not self._default_scope and not any("INDEXEMPTY" in each.flags for each in fields):
             raise CommandError("Use `INDEXEMPTY` in field creation in order to index and query for empty strings")
         return HasTerm([(each, _only(EMPTY)) for each in fields])
 
     def _tags(self, field: Field, choices: list[Word | Phrase | Pattern]) -> Matcher:
-        tags, found, normalize = [], [], partial(normalized_tag, field)
+        tags, found, keeps_case = [], [], "CASESENSITIVE" in field.flags
         self.work.charge(3 * len(choices))
         for each in choices:
-            if not isinstance(each, Phrase) and (expand := self._maybe_expansion(each, normalize)):
+            if not isinstance(each, Phrase) and (expand := self._maybe_expansion(each, keeps_case=keeps_case)):
                 found.append((field, expand))
             elif tag := self._tag(each):
-                tags.append(normalize(tag))
+                tags += self._spellings(normalized_tag(field, tag), keeps_case=keeps_case)
             else:
-                self._empty([field])
+                if not each.text:  # an empty parameter is no error
+                    self._empty([field])
                 tags.append(b"")
         if "NOINDEX" in field.flags:
             return AnyOf()
@@ -332,6 +359,8 @@ class Binding:
         if field.kind == GEO and len(words) == 4:
             matcher = self._circle(field, words)
         elif field.kind == NUMERIC and len(words) in (1, 2):
+            if len(words) == 1 and self.value(words[0]).startswith(b"("):
+                raise CommandError("Syntax error: a range with an exclusive bound needs two bounds")
             low, high = self._bound(words[0], math.inf), self._bound(words[-1], -math.inf)
             matcher = matchers.Between(field, low, high) if low <= high else AnyOf()
         elif field.vector is not None and len(words) == 3 and words[0].lower() == b"vector_range":
@@ -347,11 +376,11 @@ class Binding:
     def _circle(self, field: Field, words: list[bytes]) -> Matcher:
         center = maybe_point(b"%b,%b" % (self.value(words[0]), self.value(words[1])))
         radius, meters = self.number(words[2]), METERS.get(self.value(words[3]).lower())
-        if center is None or meters is None or not 0 <= radius < math.inf:
+        if center is None or meters is None or radius < 0:
             raise CommandError(
                 "Syntax error: a circle is a valid longitude and latitude, a radius, and m, km, mi or ft"
             )
-        return matchers.Near(field, center, radius * meters)
+        return matchers.Near(field, center, min(radius * meters, MAX_RADIUS_M))
 
     def _distances(self, field: Field, word: bytes) -> Distances:
         assert field.vector is not None
@@ -363,3 +392,11 @@ class Binding:
 
 def _only(term: bytes) -> Expansion:
     return partial(expansions.equal_to, (term,))
+
+
+def _containing(part: bytes) -> _Test:
+    return lambda term: part in term
+
+
+def _ending_with(part: bytes) -> _Test:
+    return lambda term: term.endswith(part)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import compress, count
@@ -43,12 +43,15 @@ def derived_from(stem: bytes, excluded: Sequence[bytes], language: str, column: 
     return numpy.array(codes, numpy.intp)
 
 
-def starting_with(prefix: bytes, column: Column) -> Steps[Array]:
-    """The terms with a prefix."""
-    first = bisect_left(column.terms, prefix)
-    end = bisect_left(column.terms, True, first, key=lambda term: not term.startswith(prefix))
-    yield 10 + (end - first) / 2000
-    return numpy.arange(first, end)
+def starting_with(prefixes: Sequence[bytes], column: Column) -> Steps[Array]:
+    """The terms with one of a few distinct prefixes of the same length."""
+    size, ranges = len(prefixes[0]), []
+    for prefix in prefixes:
+        first = bisect_left(column.terms, prefix)
+        end = bisect_right(column.terms, prefix, first, key=lambda term: term[:size])
+        ranges.append(numpy.arange(first, end))
+        yield 10 + (end - first) / 2000
+    return numpy.concatenate(ranges)
 
 
 def matching(matches: Callable[[bytes], object], cost: float, column: Column) -> Steps[Array]:

@@ -16,7 +16,7 @@ from redraft.search.query import Node, Pattern, Phrase, Word
 from redraft.search.query_syntax import affix_of, distance_name
 from redraft.search.schema import GEO, NUMERIC, TAG, VECTOR, Field, Schema
 from redraft.search.unicode import lowered
-from redraft.search.words import stem_of, unescaped_in_query, words_of
+from redraft.search.words import stem_of, unescaped_in_query
 from redraft.search.work import Steps
 
 _TAG_WORDS = re.compile(rb"(?s)(?:\\.|\S)+").findall
@@ -82,7 +82,8 @@ class _Explainer:
         yield 10 + len(scope or ())
         match node:
             case query.Scoped(names, child):
-                fields = self._schema.text_fields() if scope is None else scope
+                fields = self._schema.text_fields() if scope is None or self._search.dialect > 1 else scope
+                names = [each for each in names if each in (self._search.fields or names)]
                 return (yield from self._item(child, [each for each in fields if each.name in names]))
             case query.Attributed(child, attributes):
                 is_range = isinstance(child, query.Range)
@@ -108,11 +109,11 @@ class _Explainer:
             match node:
                 case Word() | Pattern():
                     return self._text(node, scope)
+                case Phrase(b""):
+                    return _word(label, b"")
                 case Phrase(text):
-                    words = [each for each in words_of(text) if each not in self._binding.stopwords] if text else [b""]
-                    items = [_word(label, each) for each in words]
-                    is_exact = text and len(items) > (self._search.dialect == 1)
-                    return _Item(label + b"EXACT ", items) if is_exact else items[0] if items else None
+                    items = [self._phrase(label, each) for each in self._binding.readings(text)]
+                    return _Item(label + b"UNION ", items) if len(items) > 1 else items[0] if items else None
                 case query.Tags(name, choices):
                     return _Item(b"TAG:@%b " % self._binding.field(name, TAG).name, [*map(self._tag, choices)])
                 case query.Range():
@@ -122,6 +123,10 @@ class _Explainer:
         except NoFieldError:
             return _EMPTY
         return _EVERYTHING
+
+    def _phrase(self, label: bytes, words: list[bytes]) -> _Item:
+        items = [_word(label, each) for each in words]
+        return _Item(label + b"EXACT ", items) if len(items) > (self._search.dialect == 1) else items[0]
 
     def _attributed(self, item: _Item, attributes: dict[bytes, bytes]) -> _Item:
         weight, (slop, in_order) = self._binding.number(attributes.get(b"weight", b"1")), self._binding.slop(attributes)
@@ -134,7 +139,7 @@ class _Explainer:
 
     def _maybe_pattern(self, node: Word | Pattern, normalize: Callable[[bytes], bytes]) -> bytes | None:
         if isinstance(node, Pattern):
-            return b"WILDCARD{%b}" % normalize(self._binding.value(node.text))
+            return b"WILDCARD{%b}" % normalize(self._binding.value(node.text)).replace(b"\\'", b"'")
         is_open_left, part, is_open_right = affix_of(node.text)
         template = _AFFIXES.get((is_open_left, is_open_right))
         return template and template % normalize(self._binding.literal(part))

@@ -12,11 +12,13 @@ from redraft.node.routing.search.shards import Shards, coordinated, reading_lock
 from redraft.resp.reply import ByProtocol, Map
 from redraft.search.messages import Describe
 from redraft.search.numbers import format_number
-from redraft.search.schema import TAG, TEXT, Field, VectorOptions, schema_of
+from redraft.search.schema import GEO, TAG, TEXT, Field, Schema, VectorOptions, schema_of
 from redraft.search.work import Steps
 
 NOT_FOUND = f"{UNKNOWN_INDEX}: index not found"
 """Clients of RediSearch look for the first words, and those of valkey-search for the last."""
+_FLAGS = ("CASESENSITIVE", "SORTABLE", "UNF", "NOSTEM", "NOINDEX", "WITHSUFFIXTRIE", "INDEXEMPTY", "INDEXMISSING")
+"""In the order of RediSearch."""
 _HNSW_DEFAULTS = {b"m": b"16", b"ef_construction": b"200"}
 
 
@@ -34,7 +36,7 @@ def _vector_options(options: VectorOptions) -> list[tuple[bytes, Any]]:
     return pairs
 
 
-def _attribute(field: Field) -> Reply:
+def _attribute(schema: Schema, field: Field) -> Reply:
     pairs: list[tuple[bytes, Any]] = [
         (b"identifier", field.identifier),
         (b"attribute", field.name),
@@ -46,7 +48,8 @@ def _attribute(field: Field) -> Reply:
         pairs.append((b"SEPARATOR", field.separator))
     elif field.vector is not None:
         pairs += _vector_options(field.vector)
-    flags = [each.encode() for each in field.flags]
+    implies_unf = "SORTABLE" in field.flags and not schema.lowers(field) and (schema.is_json or field.kind != GEO)
+    flags = [each.encode() for each in _FLAGS if each in field.flags or (each == "UNF" and implies_unf)]
     return ByProtocol([*chain.from_iterable(pairs), *flags], Map([*pairs, (b"flags", flags)]))
 
 
@@ -79,7 +82,7 @@ def _describe(reading: Reading) -> Steps[Reply]:
         (b"index_name", definition.own_name(reading.index)),
         (b"index_options", []),
         (b"index_definition", Map(described)),
-        (b"attributes", list(map(_attribute, schema.fields))),
+        (b"attributes", [_attribute(schema, each) for each in schema.fields]),
         (b"num_docs", documents),
         (b"num_terms", sum([each.terms for each in parts])),
         (b"total_index_memory_sz_mb", sum([each.memory_bytes for each in parts]) / (1 << 20)),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 import shlex
 from itertools import product
 from random import Random
@@ -50,6 +51,7 @@ def scores(call, query, *options):
         ('@g:{*"|b"*}', "", "3"), ('"jean-"*', "", "2"), (r'@g:{"c:\dir"}', "", "2"), (r"old\slow", "", "3"),
         ("$p", r"PARAMS 2 p jean\-luc", "2"), ("@g:{$p}", r"PARAMS 2 p a\-b", "2"),
         ("@g:{$p $q}", "PARAMS 4 p big q lake", "1"), ("@g:{big $q}", "PARAMS 2 q lake", "1"),
+        ("@t:(@u:boat)", "", "1"), ('"" | old', "", "3"), ("green-*low", "", "124"), ("green -*", "", ""),
     ],
 )  # fmt: skip
 def test_matches(call, query, options, ids):
@@ -62,6 +64,35 @@ def test_a_number_is_one_word(dialect):
     call(DOCUMENTS[0], r"HSET d:1 t '\-20 3\.5'", "HSET d:2 t '20 3.5'", "HSET d:3 t 2x")
     expected = {"-20": "1", "-2*": "1", "-(20)": "13", "-2x": "12", "3.5": "12"}
     assert {each: "".join(sorted(call.ids(each, "DIALECT", dialect))) for each in expected} == expected
+
+
+@pytest.mark.parametrize("text", ["+49", ".5", "7.", "1e-5", "1.2e+3", '"$5"', '"only US$ 5"'])
+def test_numbers_and_quoted_dollars_match_with_and_without_escapes(text):
+    call, plain = Caller(search_fleet("one shard")), "x " + text.strip('"')
+    call(DOCUMENTS[0], ("HSET", "d:1", "t", plain), ("HSET", "d:2", "t", re.sub(r"([-+.$])", r"\\\1", plain)))
+    call("HSET d:3 t x")
+    assert sorted(call.ids(f"x {text}")) == ["1", "2"]
+
+
+def test_an_empty_parameter_matches_no_tag(call):
+    assert call.ids("@g:{$p | sea*}", "PARAMS", 2, "p", "") == "1"
+
+
+def test_a_radius_may_be_infinite(call):
+    call("FT.CREATE places PREFIX 1 p: SCHEMA g GEO", "HSET p:1 g 180,0", "HSET p:2 g 3,4", "HSET p:3 n 1")
+    assert call.ids("@g:[0 0 +inf km]", index="places") == "12"
+
+
+def test_the_filter_of_an_index_does_not_order_words_and_numbers(call):
+    call("FT.CREATE adults PREFIX 1 a: FILTER @age>17 SCHEMA t TAG", "HSET a:1 age 100", "HSET a:2 age unknown")
+    assert call.ids("*", index="adults") == "1"
+
+
+def test_a_description_has_the_implied_flags_in_the_order_of_redis():
+    call = Caller(search_fleet("one shard"))
+    call("FT.CREATE flags PREFIX 1 f: SCHEMA n NUMERIC NOINDEX SORTABLE t TEXT INDEXEMPTY NOSTEM SORTABLE")
+    number, text = call("FT.INFO flags")[7]
+    assert (number[6:], text[8:]) == ([b"SORTABLE", b"UNF", b"NOINDEX"], [b"SORTABLE", b"NOSTEM", b"INDEXEMPTY"])
 
 
 def test_the_path_of_a_field_needs_no_point_after_its_root(call):
@@ -137,6 +168,7 @@ def test_returned_fields(call, line, fields):
     ("query", "text"),
     [
         ("*", "<WILDCARD>"), ("the", "<empty>"), ("-ab* | ~%c%", "UNION { NOT{ PREFIX{ab*} } OPTIONAL{ FUZZY{c} } }"),
+        ('"$p"', "UNION { EXACT { p } EXACT { $p } }"), ("@t:@u:7", "@u:7"), (r"w'o\'c*'", "WILDCARD{o'c*}"),
         ("@t:Boats", "@t:UNION { @t:boats @t:+boat(expanded) @t:boat(expanded) }"),
         ("@size>1 @g:{a|*b}", "INTERSECT { NUMERIC {1.000000 < @size <= inf} TAG:@g { a SUFFIX{*b} } }"),
         ('("p q" 7)=>{$slop: 1}', "INTERSECT { EXACT { p q } 7 } => { $slop: 1; $inorder: false; }"),
@@ -162,7 +194,8 @@ def test_aggregations_at_their_edges(call):
         ("SEARCH shop 'p=>{$inorder: 2}'", "$inorder takes"), ("SEARCH docs one HIGHLIGHT", "not supported with JSON"),
         ("SEARCH shop p HIGHLIGHT FIELDS 1 x", "not in schema"), ("SEARCH shop p HIGHLIGHT TAGS a", "TAGS takes"),
         ("""SEARCH shop "@g:{w'a'*}" """, "inside the quotes"), ("EXPLAIN none *", "No such index"),
-        ("EXPLAIN shop @x:p DIALECT 2", "Unknown field"),
+        ("EXPLAIN shop @x:p DIALECT 2", "Unknown field"), ("SEARCH shop @size:[(2]", "two bounds"),
+        ("SEARCH shop jean-*", "needs a backslash"), ("SEARCH shop (jean-*) DIALECT 2", "needs a backslash"),
         ("AGGREGATE shop * GROUPBY 1 @g REDUCE COUNT 0 AS g", "more than once"),
     ],
 )  # fmt: skip
