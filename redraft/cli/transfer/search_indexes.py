@@ -96,7 +96,8 @@ def described_index(reply: list[Any]) -> SourceIndex:
     if (stopwords := info.get(b"stopwords_list", info.get(b"stop_words"))) is not None:
         words += [b"STOPWORDS", *with_count(stopwords)]
     is_foreign = _is_redisearch(info) or b"state" in info
-    fields = [_schema_words(each, is_foreign=is_foreign) for each in info[b"attributes"]]
+    is_json = definition[b"key_type"] == b"JSON"
+    fields = [_schema_words(each, is_foreign=is_foreign, is_json=is_json) for each in info[b"attributes"]]
     count = len(fields) - info.get(b"added_attributes", 0)
     commands = [[*words, b"SCHEMA", *chain(*fields[:count])]]
     commands += [[b"FT.ALTER", name, b"SCHEMA", b"ADD", *chain(*fields[count:])]] if fields[count:] else []
@@ -126,8 +127,10 @@ def _properties(attribute: list[Any]) -> tuple[dict[bytes, bytes], list[bytes]]:
     return values, flags
 
 
-def _schema_words(attribute: list[Any], *, is_foreign: bool) -> list[bytes]:
+def _schema_words(attribute: list[Any], *, is_foreign: bool, is_json: bool) -> list[bytes]:
     values, flags = _properties(attribute)
+    if b"SORTABLE" in flags and (is_json or values[b"TYPE"] == b"NUMERIC" or b"CASESENSITIVE" in flags):
+        flags = [*{*flags, b"UNF"}]  # it is implied, and only some servers report it
     words = [values[b"IDENTIFIER"], b"AS", values[b"ATTRIBUTE"], values[b"TYPE"]]
     for name in (b"WEIGHT", b"SEPARATOR"):
         words += [name, values[name]] if values.get(name, b"") not in (b"", b"\0") else []

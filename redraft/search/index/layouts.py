@@ -15,7 +15,7 @@ from redraft.search.index.columns import STRINGS, Array, Column, Layout
 from redraft.search.index.postings import invert, postings_of
 from redraft.search.index.quantization import derive_from_vectors
 from redraft.search.schema import GEO, NUMERIC, TAG, TEXT, Field, Schema
-from redraft.search.unicode import lowered
+from redraft.search.unicode import folded, lowered
 from redraft.search.vectors import type_code_of
 from redraft.search.words import stem_of, words_of
 from redraft.search.work import Steps
@@ -27,7 +27,7 @@ VALUES = "values"
 TERMS = "terms"
 """Its words or tags, with postings."""
 LOWERED = "lowered"
-"""Its first string in lower case, if it is sorted by that."""
+"""Its first string, case-folded, if it is sorted by that."""
 DEADLINE, FAILURE, IRREGULAR, FINGERPRINT = (
     ("deadline", b""),
     ("failure", b""),
@@ -74,7 +74,7 @@ def _field_layouts(schema: Schema, field: Field, source: int) -> dict[str, Layou
     else:
         found = {TERMS: Layout(source, STRINGS, partial(_tags, field), derive=invert, repeats=True)}
     if schema.lowers(field):
-        found[LOWERED] = Layout(source, STRINGS, lambda *values: [*map(lowered, values[:1])], repeats=field.kind == TAG)
+        found[LOWERED] = Layout(source, STRINGS, lambda *values: [*map(folded, values[:1])], repeats=field.kind == TAG)
     if field.kind == TAG or ("SORTABLE" in field.flags and LOWERED not in found):
         found[VALUES] = Layout(source, STRINGS, (lambda *values: values[:1]) if schema.is_json else None)
     return found
