@@ -19,7 +19,7 @@ from redraft.search.execution.expansions import Expansion
 from redraft.search.execution.neighbours import Distances
 from redraft.search.index.columns import Array, Column
 from redraft.search.index.layouts import GAP, TERMS, VALUES, Name
-from redraft.search.index.postings import document_count, postings_of
+from redraft.search.index.postings import document_count, postings_of, postings_of_one
 from redraft.search.index.segments import MAX_DOCUMENTS, Table
 from redraft.search.numbers import Point
 from redraft.search.schema import TEXT, Field
@@ -63,6 +63,16 @@ class Matcher:
         """The matches among some documents."""
         yield 0
         return within
+
+    def mark(self, table: Table, within: Array, found: Array) -> Steps[None]:
+        """Add the matches among some documents to a mask. It may add other matches too."""
+        if (own := (yield from self.select(table, within))) is not None:
+            found |= own
+
+    def _marked(self, table: Table, within: Array) -> Steps[Mask]:
+        yield from self.mark(table, within, found := numpy.zeros(len(within), bool))
+        yield 5
+        return _unless_empty(within & found)
 
     def scored(self, table: Table, matches: Array, weight: float) -> Steps[list[Scored]]:
         """The terms that count for some of this condition's matches, in the order of the query."""
@@ -125,16 +135,13 @@ class HasTerm(Matcher):
         return bool((yield from self.codes(table)))
 
     def select(self, table: Table, within: Array) -> Steps[Mask]:
-        if not (present := (yield from self.codes(table))):
-            yield 1
-            return None
-        found = numpy.zeros(len(within), bool)
-        for _, column, codes in present:
+        return self._marked(table, within)
+
+    def mark(self, table: Table, within: Array, found: Array) -> Steps[None]:
+        for _, column, codes in (yield from self.codes(table)):
             for positions, _ in postings_of(column, codes):
                 found[positions] = True
-                yield 10 + len(positions) / 200
-        yield 5
-        return _unless_empty(within & found)
+                yield 5 + len(positions) / 200
 
 
 class Term(HasTerm):
@@ -158,25 +165,23 @@ class Term(HasTerm):
             return document_count(found[0][1], int(codes[0]))
         return 0 if (mask := (yield from self.select(table, within))) is None else int(numpy.count_nonzero(mask))
 
-    def frequencies(self, table: Table, within: Array) -> Steps[tuple[Array, Array]]:
-        """Those of some documents that have the word, and how often, weighted by field."""
+    def frequencies(self, table: Table) -> Steps[tuple[Array, Array, float]]:
+        """The documents that have the word, how often, and a factor that weights those numbers by field."""
         found = [(f, c, codes if c.terms[0] else codes[codes > 0]) for f, c, codes in (yield from self.codes(table))]
         if len(found) == 1 and len(found[0][2]) == 1:
-            positions, frequencies = next(postings_of(*found[0][1:]))
-            if not (is_wanted := within[positions]).all():
-                positions, frequencies = positions[is_wanted], frequencies[is_wanted]
-            yield 10 + len(is_wanted) / 200
-            return positions, found[0][0].weight * frequencies
-        totals = numpy.zeros(len(within))
+            field, column, codes = found[0]
+            return *postings_of_one(column, codes.item()), field.weight
+        size = len(table.keys)
+        totals = numpy.zeros(size)
         for field, column, codes in found:
-            counts = numpy.zeros(len(within))
+            counts = numpy.zeros(size)
             for positions, frequencies in postings_of(column, codes):
                 numpy.add.at(counts, positions, frequencies.astype(float))
                 yield 10 + len(positions) / 100
             totals += field.weight * counts
-            yield 5 + len(within) / 500
-        positions = (within & (totals > 0)).nonzero()[0]
-        return positions, totals[positions]
+            yield 5 + size / 500
+        positions = (totals > 0).nonzero()[0]
+        return positions, totals[positions], 1.0
 
 
 class AllOf(Matcher):
@@ -235,17 +240,18 @@ class AnyOf(Matcher):
 
     def __init__(self, children: Sequence[Matcher] = ()) -> None:
         self.children, self.cost = children, max([each.cost for each in children], default=Cost.POSTINGS)
+        self._with_terms = [each for each in children if each.terms()]
 
     def select(self, table: Table, within: Array) -> Steps[Mask]:
-        found = None
+        return self._marked(table, within)
+
+    def mark(self, table: Table, within: Array, found: Array) -> Steps[None]:
         for child in self.children:
-            if (own := (yield from child.select(table, within))) is not None:
-                found = own if found is None else found | own
-        return found
+            yield from child.mark(table, within, found)
 
     def scored(self, table: Table, matches: Array, weight: float) -> Steps[list[Scored]]:
         found = []
-        for child in filter(lambda each: each.terms(), self.children):
+        for child in self._with_terms:
             if (
                 own := matches if isinstance(child, (Term, AnyTerm)) else (yield from child.select(table, matches))
             ) is not None:
@@ -266,8 +272,7 @@ class AnyTerm(AnyOf):
 class Optional(AnyOf):
     """Matches every document, and scores those that match its child."""
 
-    def select(self, table: Table, within: Array) -> Steps[Mask]:
-        return Matcher.select(self, table, within)
+    select, mark = Matcher.select, Matcher.mark
 
 
 class Not(Matcher):

@@ -13,14 +13,14 @@ from redraft.search.execution import neighbours
 from redraft.search.execution.binding import Binding
 from redraft.search.execution.excerpts import Excerpter
 from redraft.search.execution.loading import Loader
-from redraft.search.execution.partial_groups import PartialGroups, can_group
+from redraft.search.execution.partial_groups import PartialGroups
 from redraft.search.execution.progress import progress_of
 from redraft.search.execution.ranking import Ranked
 from redraft.search.execution.scoring import Scorer
 from redraft.search.execution.tag_values import tag_rows
 from redraft.search.index import old_values
-from redraft.search.index.columns import NOTHING, Array
-from redraft.search.index.layouts import IRREGULAR, SCORE, TERMS, VALUES
+from redraft.search.index.columns import Array
+from redraft.search.index.layouts import SCORE, TERMS, VALUES
 from redraft.search.index.segments import Table
 from redraft.search.index.snapshot import Snapshot
 from redraft.search.messages import (
@@ -156,6 +156,8 @@ class Execution:
             None if request.statistics is None else Scorer(self._schema, request.scorer, request.statistics, binding)
         )
         search, sources = (yield from self._search_nearest(binding, request.rows, matches)), list[RowSource]()
+        groups = PartialGroups(request.grouping, self._loader) if request.grouping and self._loader else None
+        sources += [groups.take] if groups else []
         for table, mask in matches:
             distances = {}
             if nearest is not None and search is not None:
@@ -163,7 +165,7 @@ class Execution:
                     table.columns[VALUES, nearest.field.name]
                 )
             else:
-                positions = self._ungrouped(request, table, mask, sources)
+                positions = mask.nonzero()[0] if groups is None else groups.add(table, mask)
             if len(positions):
                 (ranked := Ranked(table, positions, self._schema.score, self._loader)).distances = distances
                 yield from self._order(request, binding, scorer, ranked)
@@ -186,20 +188,6 @@ class Execution:
         for table, mask in matches:
             yield from search.add(table.columns[name], mask)
         return search
-
-    def _ungrouped(self, request: Rank, table: Table, mask: Array, sources: list[RowSource]) -> Array:
-        """Add a source for the documents that can be grouped here, and return the others."""
-        loader, others = self._loader, NOTHING
-        if request.grouping is None or loader is None or not can_group(table, request.grouping, loader):
-            return mask.nonzero()[0]
-        if (
-            table.columns[IRREGULAR].terms
-            and (irregular := loader.maybe_irregular(table, mask.nonzero()[0])) is not None
-        ):
-            others, mask = mask.nonzero()[0][irregular], mask.copy()
-            mask[others] = False
-        sources.append(PartialGroups(table, mask, request.grouping, loader).take)
-        return others
 
     def _order(self, request: Rank, binding: Binding, scorer: Scorer | None, ranked: Ranked) -> Steps[None]:
         nearest, sort_by, in_range = binding.nearest, request.sort_by, {}

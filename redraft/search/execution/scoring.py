@@ -12,8 +12,9 @@ import numpy
 
 from redraft.common import portable_math
 from redraft.search.execution.binding import Binding
+from redraft.search.execution.matchers import Scored
 from redraft.search.execution.proximity import penalties
-from redraft.search.index.columns import Array
+from redraft.search.index.columns import STEP_VALUES, Array
 from redraft.search.index.layouts import EMPTY, GAP, SCORE, TERMS
 from redraft.search.index.segments import Table
 from redraft.search.messages import Statistics
@@ -21,8 +22,6 @@ from redraft.search.schema import Schema
 from redraft.search.work import Steps
 
 K1, B = 1.2, 0.75
-DENSE_DIVISOR = 16
-"""From this fraction of a segment on, it is faster to have a score for each of its documents."""
 
 
 def rounded_idf(statistics: Statistics, number: int) -> float:
@@ -43,26 +42,42 @@ class Scorer:
 
     def scores(self, table: Table, matches: Array, chosen: Array) -> Steps[Array]:
         """The scores of some of a segment's documents, which are given as a mask and as positions."""
-        is_dense = len(chosen) * DENSE_DIVISOR > len(matches)
-        norms = yield from self._norms(table, matches, None if is_dense else chosen)
-        scores = numpy.zeros(len(norms))
-        for term, documents, weight in (yield from self._matcher.scored(table, matches, 1.0)):
-            positions, frequencies = yield from term.frequencies(table, documents)
-            at = positions if is_dense else chosen.searchsorted(positions)
+        norms, scores = (yield from self._norms(table, matches, chosen)), numpy.zeros(len(chosen))
+        (places := numpy.empty(len(matches), numpy.intp))[chosen] = numpy.arange(len(chosen))
+        scored = (yield from self._matcher.scored(table, matches, 1.0))[::-1]
+        while scored:
+            positions, frequencies, factors = yield from self._pop_postings(table, scored)
+            at = places.take(positions)
             if self._name == "BM25STD":
-                parts = (K1 + 1) * frequencies / (frequencies + norms[at])
+                parts = (K1 + 1) * frequencies / (frequencies + norms.take(at))
             elif self._name == "BM25":
                 parts = frequencies / (frequencies + K1 * (0.5 + 0.5 * self._average))
             else:
-                parts = frequencies / norms[at]
+                parts = frequencies / norms.take(at)
             own = table.columns[SCORE].values[positions] if SCORE in table.columns else self._schema.score
-            scores[at] += weight * self._idf(term.number) * own * parts
-            yield 15 + len(positions) / 100
-        scores = scores[chosen] if is_dense else scores
+            numpy.add.at(scores, at, factors * own * parts)
+            yield 20 + len(positions) / 100
         if self._has_penalty:
             divisors = yield from penalties(table, self._fields, self._matcher, matches, self._statistics.frequencies)
             scores /= divisors[chosen]
         return scores
+
+    def _pop_postings(self, table: Table, scored: list[Scored]) -> Steps[tuple[Array, Array, Array]]:
+        """Take terms from the end of a list, while they count for the same documents. Returns the position, the
+        weighted frequency and the term's factor for each of their postings."""
+        documents, terms, size = scored[-1].documents, [], 0
+        while scored and scored[-1].documents is documents and size < 2 * STEP_VALUES:
+            term, _, weight = scored.pop()
+            terms.append((*(yield from term.frequencies(table)), weight * self._idf(term.number)))
+            size += len(terms[-1][0])
+            yield 5
+        lists, counts, weights, factors = zip(*terms, strict=True)
+        positions, lengths = numpy.concatenate(lists), [*map(len, lists)]
+        frequencies, repeated = numpy.array([weights, factors], float).repeat(lengths, axis=1)
+        frequencies *= numpy.concatenate(counts)
+        kept = slice(None) if (is_wanted := documents.take(positions)).all() else is_wanted.nonzero()[0]
+        yield 20 + size / 150
+        return positions[kept], frequencies[kept], repeated[kept]
 
     def _idf(self, number: int) -> float:
         if number not in self._idfs:
@@ -73,14 +88,13 @@ class Scorer:
                 self._idfs[number] = rounded_idf(self._statistics, number)
         return self._idfs[number]
 
-    def _norms(self, table: Table, matches: Array, chosen: Array | None) -> Steps[Array]:
-        rows = slice(None) if chosen is None else chosen
+    def _norms(self, table: Table, matches: Array, chosen: Array) -> Steps[Array]:
         if self._name == "TFIDF":
-            found = (yield from self._top_frequencies(table, matches))[rows]
+            found = (yield from self._top_frequencies(table, matches)).take(chosen)
         else:
-            found = numpy.zeros(len(matches if chosen is None else chosen))
+            found = numpy.zeros(len(chosen))
             for field in self._fields:
-                found += field.weight * table.columns[TERMS, field.name].derived["lengths"][rows]
+                found += field.weight * table.columns[TERMS, field.name].derived["lengths"].take(chosen)
                 yield 10 + len(found) / 300
         return K1 * (1 - B + B * found / self._average) if self._name == "BM25STD" else numpy.where(found, found, 1)
 

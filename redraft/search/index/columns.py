@@ -148,6 +148,9 @@ class ColumnDraft:
         """Add documents, each with its lists of values."""
         type_code, width = self._layout.type_code, self._layout.width
         lists: list[Any] = [*map(itemgetter(self._layout.source), documents)]
+        if not any(lists):
+            self._lengths.frombytes(bytes(self._lengths.itemsize * len(lists)))
+            return
         if self._convert is not None:
             lists = [*starmap(self._convert, lists)]
         self._lengths.fromlist([*map(len, lists)])

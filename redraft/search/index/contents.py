@@ -222,7 +222,7 @@ class Index:
         keys, documents, work = list[bytes](), list[list[list[Any]]](), 0.0
         self.answers.clear()
         try:
-            while self.stale and work < 2 * STEP_WORK:
+            while self.stale and work < 4 * STEP_WORK:
                 values = self._maybe_values(key := self.stale.popitem()[0])
                 fingerprint = xxh3_64_intdigest(encoded := _encode(values))
                 filtering = self._condition.work.take() if self._condition else 0

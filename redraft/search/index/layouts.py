@@ -114,7 +114,9 @@ def _term_hasher(language: str) -> Any:
 def terms_with_stem(column: Column, stem: bytes, language: str) -> list[int]:
     """The codes of the words that have a stem, and differ from it."""
     stemmed, lowest = column.derived["stemmed"], hash_of(stem) << 31
-    codes = (stemmed[stemmed.searchsorted(lowest) : stemmed.searchsorted(lowest + (1 << 31) - 1)] - lowest).tolist()
+    if (first := stemmed.searchsorted(lowest)) == len(stemmed) or stemmed.item(first) >= lowest + (1 << 31):
+        return []
+    codes = (stemmed[first : stemmed.searchsorted(lowest + (1 << 31) - 1)] - lowest).tolist()
     return [each for each in codes if stem_of(column.terms[each], language) == stem]
 
 

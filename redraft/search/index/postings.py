@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import repeat
 
 import numpy
 
@@ -52,11 +53,16 @@ def document_count(column: Column, code: int) -> int:
     return int(starts[code + 1] - starts[code])
 
 
+def postings_of_one(column: Column, code: int) -> tuple[Array, Array]:
+    """The documents that have a term, with their frequencies."""
+    derived = column.derived
+    first, end = derived["starts"].item(code), derived["starts"].item(code + 1)
+    return derived["documents"][first:end].astype(numpy.intp), derived["frequencies"][first:end]
+
+
 def postings_of(column: Column, codes: Array) -> Iterator[tuple[Array, Array]]:
     """Batches of the documents that have some terms, with their frequencies."""
-    starts, documents, frequencies = map(column.derived.__getitem__, ("starts", "documents", "frequencies"))
     if len(codes) <= FEW_TERMS:
-        places: Iterator[slice | Array] = (slice(starts[each], starts[each + 1]) for each in codes.tolist())
-    else:
-        places = (rows for rows, _ in expand(starts, codes, STEP_VALUES))
-    return ((documents[each].astype(numpy.intp), frequencies[each]) for each in places)
+        return map(postings_of_one, repeat(column), codes.tolist())
+    starts, documents, frequencies = map(column.derived.__getitem__, ("starts", "documents", "frequencies"))
+    return ((documents[rows].astype(numpy.intp), frequencies[rows]) for rows, _ in expand(starts, codes, STEP_VALUES))
