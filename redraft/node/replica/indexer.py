@@ -17,14 +17,12 @@ from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.replica.saved_indexes import IndexSaver
-from redraft.node.searches.snapshots import Snapshots
+from redraft.node.searches.service import Searches
 from redraft.shard.shard import Shard
 
 if TYPE_CHECKING:
     from redraft.search.index.contents import Index
 
-SLICE_WORK = 2000
-"""A slice ends after this much work (`search.work`), or as many microseconds."""
 MAX_STALE_KEYS = 10_000
 """Beyond this backlog, or while a search waits, a tick indexes more keys than it wrote, which slows the writers."""
 
@@ -37,13 +35,14 @@ class Indexer:
         node: NodeCore[ShardState],
         shard: Shard,
         lacks_memory: Callable[[], bool],
-        snapshots: Snapshots,
+        searches: Searches,
         saver: IndexSaver,
         lag_entries: Callable[[], int],
     ) -> None:
-        self._snapshots, self._saver, self._lag_entries = snapshots, saver, lag_entries
+        self._snapshots, self._slices = searches.snapshots, searches.indexing
+        self._saver, self._lag_entries = saver, lag_entries
         self._node, self._shard, self._lacks_memory = node, shard, lacks_memory
-        self.schedule = saver.wake = node.scheduler.background.task(self.step, self.has_work)
+        self.schedule = saver.wake = node.scheduler.background.task(self.step, self._needs_turn)
         node.limits_changed.subscribe(lambda: shard.keyspace.library.indexes and self.schedule())
         self.awaited: set[Definition] = set()
         self.is_starting = self._is_catching_up = node.loading
@@ -89,15 +88,43 @@ class Indexer:
             behind, key=lambda each: (not each.is_built, not each.is_awaited, not each.is_behind, len(each.stale))
         )
 
-    def has_work(self) -> bool:
-        """Whether `step` has anything to do."""
-        return bool(self._behind())
+    def _needs_turn(self) -> bool:
+        return self._take_turn not in self._slices.waiting and bool(self._behind())
 
     def step(self) -> None:
-        """Do one tick's work."""
+        """Keep pace with this tick's writes if necessary, and queue for the rest."""
+        indexes = self._shard.keyspace.indexes
         if self._shard.keyspace.library.indexes:
             self._node.routing_needed.emit()  # before a read-only script searches
-        self._run_slice()
+        written, indexes.marks = indexes.marks, 0
+        if indexes.searches:
+            self._snapshots.watch(shard_index_of(self._shard.group), self.schedule)
+        behind = self._behind()
+        with suppress(ColdReadError):  # the replica has halted
+            for index in behind:
+                if self.awaited or index.is_awaited or len(index.stale) > MAX_STALE_KEYS:
+                    goal = index.reindexed + written
+                    while index.reindexed < goal and index.stale and not index.lacks_memory:
+                        index.step()
+        if behind:
+            self._slices.enqueue(self._take_turn)
+        else:
+            self._after_indexing()
+
+    def _take_turn(self) -> None:
+        behind, slices = self._behind(), self._slices
+        with suppress(ColdReadError):
+            while behind:
+                slices.work += behind[0].step()
+                if not behind[0].has_work:
+                    del behind[0]
+                if not slices.has_room():
+                    break
+        self._after_indexing()
+        if self._behind():
+            slices.enqueue(self._take_turn)
+
+    def _after_indexing(self) -> None:
         if not self._shard.raft.is_halted:
             self._update_status()
             self._saver.save_if_due()
@@ -114,22 +141,3 @@ class Indexer:
             builds.late_campaigners.add(shard.raft)
         else:
             builds.late_campaigners.discard(shard.raft)
-
-    def _run_slice(self) -> None:
-        indexes, monotonic_ns = self._shard.keyspace.indexes, self._node.clock.monotonic_ns
-        written, indexes.marks = indexes.marks, 0
-        if indexes.searches:
-            self._snapshots.watch(shard_index_of(self._shard.group), self.schedule)
-        if not (behind := self._behind()):
-            return
-        with suppress(ColdReadError):  # the replica has halted
-            for index in behind:
-                if self.awaited or index.is_awaited or len(index.stale) > MAX_STALE_KEYS:
-                    goal = index.reindexed + written
-                    while index.reindexed < goal and index.stale and not index.lacks_memory:
-                        index.step()
-            end_ns, work = monotonic_ns() + 1000 * SLICE_WORK, 0.0
-            while behind and work < SLICE_WORK and monotonic_ns() < end_ns:
-                work += behind[0].step()
-                if not behind[0].has_work:
-                    del behind[0]

@@ -14,6 +14,7 @@ import logging
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
+from importlib import import_module
 from typing import TYPE_CHECKING, cast
 
 from redraft.errors import CorruptDataError, DiskFullError
@@ -24,6 +25,7 @@ from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.replica.flush.flusher import Flusher
 from redraft.node.replica.flush.storage import ShardStorage
+from redraft.search.query_syntax import parse_query
 from redraft.shard.shard import Shard
 
 if TYPE_CHECKING:
@@ -56,6 +58,10 @@ def restore_indexes(
     from redraft.search.index.encoding import decode
     from redraft.search.index.saved import restore
     from redraft.search.index.segments import Table
+
+    import_module("redraft.search.execution.locked")  # or the first search would delay other clients
+    for dialect in (1, 2):
+        parse_query(b"word", dialect)
 
     def maybe_table(name: str, size_bytes: int) -> Table | None:
         reason = "too little memory is free"

@@ -12,6 +12,7 @@ from redraft.ids import NodeId
 from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.searches.cursors import Cursors
+from redraft.node.searches.indexing import IndexingSlices
 from redraft.node.searches.snapshots import CLOSE, READ, RENEW, SWEEP_MS, SnapshotId, SnapshotRequest, Snapshots
 from redraft.node.searches.tasks import WAIT, Task, Tasks, Tiers
 from redraft.node.sessions.session import Session
@@ -33,6 +34,7 @@ class Searches:
         self.node = node
         self.tasks, self.tiers = Tasks(node.clock, node.scheduler), Tiers()
         self.snapshots = Snapshots(node, self.tasks)
+        self.indexing = IndexingSlices(node.clock, node.scheduler)
         self.cursors = Cursors(node.id, node.clock, node.registry.timers, node.clients.limits.replies.limit_bytes)
         self.running: dict[RunningSearch, None] = {}
         self._has_timer = False

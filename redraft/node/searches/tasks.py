@@ -20,7 +20,7 @@ from redraft.shard.invocation import INTERNAL_ERROR, depends_on_machine
 
 log = logging.getLogger("redraft.node")
 
-SLICE_WORK, MAX_SLICE_WORK = 400, 2000
+SLICE_WORK, MAX_SLICE_WORK = 800, 2000
 """A slice ends after this much work, or as many microseconds. It grows to half of the rest of a long tick."""
 TIERS = ((5000, 256), (200_000, 16), (NO_LIMIT, 4))
 """The most work of a task in each, and the most tasks."""

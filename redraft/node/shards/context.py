@@ -90,7 +90,7 @@ class ShardContext(ShardDispatch):
             node,
             shard,
             lambda: node.memory.guard.is_full,
-            node.searches.snapshots,
+            node.searches,
             self.index_saver,
             self.reads.lag_entries,
         )

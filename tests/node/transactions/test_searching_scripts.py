@@ -7,8 +7,8 @@ from collections import Counter
 import pytest
 
 from redraft.keyspace.key_set import DOCUMENTS, INDEXES, SCRIPTS, KeySet
-from redraft.node.replica import indexer
 from redraft.node.replica.locks.table import KeyLock
+from redraft.node.searches import indexing
 from redraft.node.transactions import execution
 from redraft.search.execution import locked
 from redraft.shard.trial import Trial
@@ -102,7 +102,7 @@ def test_a_script_is_not_postponed_by_its_own_rolled_back_writes(monkeypatch, sh
     call = Caller(search_fleet("remote"), 1)
     call("FT.CREATE jobs PREFIX 1 job: SCHEMA state TAG")
     call(*[f"HSET job:{{{key_in(shard)}}}{n} state new" for n in range(100)])
-    monkeypatch.setattr(indexer, "SLICE_WORK", 10)
+    monkeypatch.setattr(indexing, "SLICE_WORK", 10)
     monkeypatch.setattr(locked, "INLINE_KEYS", 4)
     source = """
     local found = redis.call('FT.SEARCH', 'jobs', '@state:{new}', 'NOCONTENT', 'LIMIT', 0, 100)

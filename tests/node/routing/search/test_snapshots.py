@@ -214,9 +214,17 @@ def longest_tick(client, line):
 )  # fmt: skip
 def test_no_tick_does_more_than_a_slice(large, line, total):
     work = large.world.node.searches.tasks.work
-    assert longest_tick(large, line) < MAX_TICK_CALLS / 3
+    assert longest_tick(large, line) < MAX_TICK_CALLS / 2
     assert large.replies()[0][0] == total
-    assert large.world.node.searches.tasks.work - work > 100 * tasks.SLICE_WORK
+    assert large.world.node.searches.tasks.work - work > 50 * tasks.SLICE_WORK
+
+
+def test_the_builds_of_all_shards_share_one_slice():
+    call = Caller(search_fleet("one node"))
+    call(*[f"HSET {n} t 'x y w{n}'" for n in range(2000)])
+    assert len(call.client.world.node.shards) >= 4
+    assert longest_tick(call.client, "FT.CREATE i SCHEMA t TEXT") < MAX_TICK_CALLS
+    assert (call.replies(), call("FT.SEARCH i x LIMIT 0 0")) == ([b"OK"], [2000])
 
 
 def test_a_short_search_passes_a_crowd_of_long_ones_which_end_with_their_clients(large, monkeypatch):
