@@ -8,9 +8,10 @@ and only the number of candidates depends on it. There is no training, and no gr
 
 from __future__ import annotations
 
-from functools import lru_cache
+from functools import lru_cache, reduce
 from hashlib import shake_128
 from math import log2
+from operator import iadd
 
 import numpy
 
@@ -106,9 +107,9 @@ class Estimator:
             self._projected = (yield from _directions(self._options.dimensions).get()) @ self._query
         residual, metric = self._query - derived["center"], self._options.metric
         square, code = float(residual @ residual), _codes(self._projected - derived["projected"])
-        differing = numpy.zeros(span.stop - span.start, numpy.uint16)
-        for words, word in zip(derived["codes"], code, strict=True):
-            differing += numpy.bitwise_count(words[span] ^ word)
+        counts = [numpy.bitwise_count(words[span] ^ word) for words, word in zip(derived["codes"], code, strict=True)]
+        differing = reduce(iadd, counts[:3]).astype(numpy.uint16)  # the count of three words fits in a byte
+        differing += reduce(iadd, counts[3:])
         yield 20 + len(differing) / 150
         bounds: Array = (self._cosines * -(square**0.5)).take(differing, mode="wrap")
         bounds *= derived["radii"][span]
