@@ -23,6 +23,7 @@ from redraft.search.messages import Needs, Row
 from redraft.search.needs import needs_of
 from redraft.search.numbers import maybe_number
 from redraft.search.ordering import collect, row_order, sorted_rows
+from redraft.search.query import Everything, ungrouped
 from redraft.search.query_syntax import parse_query
 from redraft.search.work import Steps
 
@@ -130,7 +131,7 @@ class _Hybrid:
         self._window: int = self._fusion.get(b"window", DEFAULT_WINDOW)
         self._nearest = self._nearest_query(vector)
         self._limit_steps()
-        self.options.setdefault(b"load", [[(KEY, KEY), (SCORE, SCORE)]])
+        self.options.setdefault(b"load", [[(KEY, KEY)] if _ALIAS in self._fusion else [(KEY, KEY), (SCORE, SCORE)]])
         aliases = {each[_ALIAS] for each in (self._text_options, self._vector_options, self._fusion) if _ALIAS in each}
         self._fields, self.load = loaded_fields(self.options, self._steps, aliases, (KEY, SCORE))
 
@@ -177,9 +178,15 @@ class _Hybrid:
         matches = yield from find_matches(reading, request, needs_scores=needs_scores)
         return (yield from collect(matches.take, reading.search.state))
 
+    def _is_text_scored(self) -> bool:
+        """Tags and ranges alone give the score 0, as they add nothing to that of words."""
+        query = parse_query(self._text, 2)
+        is_everything = isinstance(ungrouped(query.filter), Everything)
+        return query.has_words or is_everything or self.options.get(b"scorer") == "DOCSCORE"
+
     def _fused(self, reading: Reading) -> Steps[list[Row]]:
         """The rows of both searches, best first. Their `distances` are the scores that have names."""
-        by_text = yield from self._best(reading, self._text, needs_scores=True)
+        by_text = yield from self._best(reading, self._text, needs_scores=(is_scored := self._is_text_scored()))
         by_vector = yield from self._best(reading, self._nearest, needs_scores=False)
         metric = next(f.vector.metric for f in reading.schema.fields if f.vector and f.name == self._field)
         options = self._vector_options
@@ -191,7 +198,8 @@ class _Hybrid:
             for rank, row in enumerate(rows, 1):
                 if rows is by_vector and row.distances[_DISTANCE] > radius:
                     break
-                score = row.score if rows is by_text else _similarity(metric, row.distances[_DISTANCE])
+                text_score = row.score if is_scored else 0.0
+                score = text_score if rows is by_text else _similarity(metric, row.distances[_DISTANCE])
                 fused = found.setdefault(row.key, Row(row.key, fields=row.fields, operands=row.operands))
                 fused.score += (
                     1 / (fusion.get(b"constant", DEFAULT_CONSTANT) + rank) if self._method == "RRF" else weight * score

@@ -43,6 +43,12 @@ def test_steps_see_the_named_scores_and_loaded_fields(call):
     assert rows(call, f"{named} GROUPBY 1 @n REDUCE SUM 1 @near AS s") == [{"n": 1, "s": 0.6}, {"n": 2, "s": 1}]
 
 
+def test_a_query_without_words_adds_no_score_and_a_name_replaces_the_default_one(call):
+    fusion = "COMBINE LINEAR 6 ALPHA 1 BETA 1 YIELD_SCORE_AS all"
+    reply = call(f"FT.HYBRID i SEARCH @n:[1] VSIM @v $p {fusion} LIMIT 0 2 PARAMS 2 p a")
+    assert reply[b"results"] == [{b"all": b"1", b"__key": b"3"}, {b"all": b"0.5", b"__key": b"2"}]
+
+
 def test_a_script_gets_the_reply_of_resp2(call):
     words, other = f"{START} LOAD 1 @n LIMIT 0 1 PARAMS 2 p a".split(), Caller(call.fleet)
     expected = [b"total_results", 3, b"results", [[b"text", b"1", b"n", b"1"]], b"warnings", [], b"execution_time"]
