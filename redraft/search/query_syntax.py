@@ -44,6 +44,7 @@ _STRICT_NAME = rf"(?>(?!{_STRAY_BACKSLASH}){WORD_BYTE})++"
 _FIRST_NUMBER = rf"-?\d++(?:\.\d++)?(?:[eE]-?\d++)?(?!{WORD_BYTE})\*?"
 _NUMBER = rf"[-+]?(?:\d++(?:\.\d*+)?|\.\d++)(?:[eE][-+]?\d++)?(?!{WORD_BYTE})\*?"
 """A word, although it has punctuation. Dialect 1 has fewer forms."""
+_SPACES, _SPACES_UP_TO_NUMBER = f"{_SPACE}++|'", f"(?>(?!{_NUMBER}){_SPACE})++|'"
 _HYPHEN_PREFIX = rf"(?<=[*0-9A-Za-z_\x80-\xff])-\*(?!{WORD_BYTE}|[$\x22'])"
 """The end of `wi-*`, which would otherwise exclude every document."""
 _QUOTED_AFFIX = rf"\*{_ANY_QUOTED}\*?|{_ANY_QUOTED}\*"
@@ -235,11 +236,11 @@ class _Negations(AllOf):
 
 @cache
 def _parser(is_first_dialect: bool, is_legacy: bool) -> TextParser:
-    terminals = _TERMINALS | {"PHRASE.5": _ANY_QUOTED, "WORD.4": _WORD, "SPACE": f"{_SPACE}++|'"}
+    terminals = _TERMINALS | {"PHRASE.5": _ANY_QUOTED, "WORD.4": _WORD, "SPACE": _SPACES}
     if not is_legacy:  # a backslash before a letter or digit is punctuation
         number = _FIRST_NUMBER if is_first_dialect else _NUMBER
         terminals["WORD.4"] = f"{number}|{_HYPHEN_PREFIX}|" + _WORD.replace(_NAME, _STRICT_NAME)
-        terminals["SPACE"] = f"(?>(?!{number}){_SPACE})++|'|{_STRAY_BACKSLASH}"
+        terminals["SPACE"] = f"{_SPACES if is_first_dialect else _SPACES_UP_TO_NUMBER}|{_STRAY_BACKSLASH}"
         if is_first_dialect:  # `(@a:'w') (@b:'x')` has no pattern
             terminals |= {"PHRASE.5": _QUOTED, "PATTERN.8": rf"w(?!'\)){_SINGLE_QUOTED}"}
         else:
