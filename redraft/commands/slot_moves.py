@@ -88,7 +88,8 @@ def _require_ownership(context: Context) -> Ownership:
 
 @contextmanager
 def _accounted(context: Context, move: int) -> Iterator[None]:
-    """Attribute the memory allocated or freed in the block to a migration."""
+    """Attribute the memory allocated or freed in the block to a migration, as well as the keys that become stale."""
+    context.keyspace.update_hidden_slots()
     before_bytes = _measure(context)
     yield
     context.keyspace.migrations.add(move, _measure(context) - before_bytes)

@@ -262,10 +262,15 @@ class Keyspace:
             self.undo_log.touches += 1
         self.prune_indexes()
 
-    def add_index_contents(self, definition: Definition, contents: Contents) -> None:
+    def add_index_contents(self, contents: Contents) -> None:
         """Start marking the changed keys of an index."""
-        self.indexes.contents[definition, contents.database] = contents
+        self.indexes.add(contents)
         self._install_hooks()
+
+    def update_hidden_slots(self) -> None:
+        """Tell the indexes which slots are hidden now."""
+        if self.library.indexes:
+            self.indexes.hide(self.hidden())
 
     def prune_indexes(self) -> None:
         """Free the contents of the indexes that no longer exist, unless a rollback may need them."""

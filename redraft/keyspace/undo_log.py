@@ -161,8 +161,9 @@ class KeyspaceUndoLog:
 
     def keeps_index(self, definition: Definition, database: Database) -> bool:
         """Whether an index on a database will exist after `undo`."""
-        kept = [each.without_aliases() for each in self._library.indexes.values()]
-        return database is self._databases[0] and definition.without_aliases() in kept
+        kept = self._library.indexes.values()
+        is_kept = definition in kept or definition.without_aliases() in [each.without_aliases() for each in kept]
+        return is_kept and database is self._databases[0]
 
     def keeps_value(self, generation: int, key: bytes, value: object) -> bool:
         """Whether a key's current value, or an earlier state of it, will be under that key after `undo`."""

@@ -85,7 +85,7 @@ class Schema(msgspec.Struct, frozen=True, array_like=True):
         return is_normalized and field.kind in (TAG, TEXT) and not self.is_json
 
 
-@lru_cache(maxsize=64)
+@lru_cache(maxsize=1024)  # all 256 indexes, with and without aliases, and before an FT.ALTER
 def schema_of(definition: Definition) -> Schema:
     """Decode the schema of an index."""
     return msgspec.msgpack.decode(definition.schema, type=Schema)

@@ -183,6 +183,7 @@ def memory(node: Node) -> Lines:
     log_bytes = node.process.buffer_bytes()
     unwritten = sum(each.shard.keyspace.unwritten_bytes() for each in node.shards)
     used = key_bytes + log_bytes + unwritten + sum(each.shard.keyspace.slot_counts_bytes() for each in node.shards)
+    used += sum(each.shard.keyspace.indexes.transient_bytes() for each in node.shards)
     peak = max(quota.peak_bytes(used) for quota in node.memory.quotas)
     index_bytes = sum(shard_ctx.shard.keyspace.index_bytes() for shard_ctx in node.shards)
     census = node.registry.census.totals()

@@ -1,7 +1,8 @@
 """Builds a replica's search indexes, reindexes their stale keys and merges their segments, in time slices.
 
 The indexes that a replica has when it catches up after a start, or installs a snapshot, are *awaited* until they are
-first up to date or lack memory. Only those of a start delay the node's readiness.
+first up to date or lack memory. After FT.ALTER, the earlier copy suffices. Only those of a start delay the node's
+readiness.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ class Indexer:
         saver: IndexSaver,
         lag_entries: Callable[[], int],
     ) -> None:
-        self._snapshots, self._slices = searches.snapshots, searches.indexing
+        self._snapshots, self._slices, self._backlogs = searches.snapshots, searches.indexing, searches.backlogs
         self._saver, self._lag_entries = saver, lag_entries
         self._node, self._shard, self._lacks_memory = node, shard, lacks_memory
         self.schedule = saver.wake = node.scheduler.background.task(self.step, self._needs_turn)
@@ -60,6 +61,7 @@ class Indexer:
             self.is_starting = self._is_catching_up or bool(self.awaited)
         has_indexes = bool(self._shard.keyspace.library.indexes)
         if has_indexes or self._had_indexes:
+            self._shard.keyspace.update_hidden_slots()
             self.schedule()
         self._had_indexes, self.is_watching = has_indexes, has_indexes or self._is_catching_up
 
@@ -78,10 +80,10 @@ class Indexer:
         """The indexes that can make progress, with the smallest backlog first."""
         if self._shard.raft.is_halted or not self._shard.keyspace.library.indexes:
             return []
-        from redraft.search.index.contents import maintained_indexes
+        from redraft.search.index.contents import active_indexes
 
         keyspace, behind = self._shard.keyspace, []
-        for index in maintained_indexes(keyspace):
+        for index in active_indexes(keyspace):
             index.lacks_memory = not index.is_built and index.size > 0 and self._lacks_memory()
             behind += [index] if index.has_work else []
         return sorted(
@@ -128,15 +130,19 @@ class Indexer:
         if not self._shard.raft.is_halted:
             self._update_status()
             self._saver.save_if_due()
+            self._backlogs.on_indexed(shard_index_of(self._shard.group))
+            indexes = self._shard.keyspace.indexes
+            for index in [each for each in indexes.active if cast("Index", each).is_idle]:
+                indexes.deactivate(index)
 
     def _update_status(self) -> None:
         shard, builds = self._shard, self._node.network.index_builds
-        indexes = {name[0]: cast("Index", each) for name, each in shard.keyspace.indexes.contents.items()}
-        self.awaited &= {name for name, each in indexes.items() if each.is_behind and not each.lacks_memory}
+        indexes = shard.keyspace.indexes
+        if self.awaited:
+            serving = {each.definition: cast("Index", indexes.substitutes.get(each, each)) for each in indexes.active}
+            self.awaited &= {name for name, each in serving.items() if each.is_behind and not each.lacks_memory}
         self.is_starting &= self._is_catching_up or bool(self.awaited)
-        builds.report(
-            shard.group, is_building=bool(self.awaited) or not all(each.is_built for each in indexes.values())
-        )
+        builds.report(shard.group, is_building=bool(self.awaited) or not all(each.is_built for each in indexes.active))
         if self.awaited:
             builds.late_campaigners.add(shard.raft)
         else:

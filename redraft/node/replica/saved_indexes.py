@@ -11,7 +11,7 @@ Invariant: no flush waits for these files or fails because of them.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
@@ -31,7 +31,7 @@ from redraft.shard.shard import Shard
 if TYPE_CHECKING:
     from redraft.search.index.contents import Index
     from redraft.search.index.saved import Capture
-    from redraft.search.index.segments import Table
+    from redraft.search.index.segments import Segment, Table
 
 log = logging.getLogger("redraft.flush")
 
@@ -39,6 +39,8 @@ MIN_DOCUMENTS = 1000
 """An index gets a flush of its own if the last one left this many documents to be indexed again."""
 INTERVAL_MS, RETRY_MS = 10_000, 60_000
 """The least time between two such flushes, and between a failure and the next."""
+MAX_EMBEDDED_BYTES = 128 << 10
+"""A stop writes new tables up to this size into the state, because each file takes two syncs."""
 
 
 def _state_name(stamp: str) -> str:
@@ -91,13 +93,17 @@ class IndexSaver:
         self._state_jobs, self._table_jobs = node.jobs.series("index states"), node.jobs.series("index tables")
         self._stamp, self._next_stamp = storage.loaded_stamp, ""
         """Those of the image, and of the last flush that began."""
-        self._written = {each.file_name for index in _indexes(shard.keyspace) for each in index.segments}
+        self._written = {each.file_name for index in _indexes(shard.keyspace) for each in index.segments} - {""}
         """The tables that have a file."""
         self._needed = {self._stamp: {_state_name(self._stamp), *self._written}} if self._stamp else {}
         """The files for each of the two stamps."""
         self._unwritten: dict[str, Iterable[bytes]] = {}
         self._saved = {each for each in _indexes(shard.keyspace) if not _lacks_much(each)}
         """The indexes that need no flush of their own."""
+        self._due: list[Index] = []
+        self._has_dropped = False
+        self._checked_version: object = None
+        """The `Indexes.version` for which those two include the idle indexes."""
         self._earliest_ms = 0
         self._has_timer = False
         self.is_stopping = False
@@ -118,7 +124,7 @@ class IndexSaver:
         if self._next_stamp != self._stamp and self._needed.pop(self._next_stamp, None) is not None:  # it was aborted
             self._delete_unneeded()
         self._next_stamp = self._random_name() if self._shard.keyspace.library.indexes else ""
-        self._saved.clear()
+        self._set_saved(())
         if self._next_stamp and not self.is_stopping:
             self._save(self._next_stamp)
         return self._next_stamp
@@ -141,26 +147,39 @@ class IndexSaver:
             self._retry_later()
 
     def _discard(self) -> None:
-        self._saved.clear()
+        self._set_saved(())
         if self._needed:
             self._needed.clear()
             self._delete_unneeded()
 
     # Choosing when to save.
 
+    def _set_saved(self, indexes: Iterable[Index]) -> None:
+        self._saved, self._due, self._checked_version = {*indexes}, [], None
+
+    def _update_due(self) -> None:
+        keyspace = self._shard.keyspace
+        if self._checked_version is not keyspace.indexes.version:
+            self._checked_version, self._due = keyspace.indexes.version, _indexes(keyspace)
+            self._has_dropped = any(each.is_dropped and each.size >= MIN_DOCUMENTS for each in self._saved)
+        candidates = dict.fromkeys([*self._due, *cast("Iterable[Index]", keyspace.indexes.active)])
+        self._due = [each for each in candidates if each not in self._saved and each.size >= MIN_DOCUMENTS]
+
     def save_if_due(self) -> None:
         """Request a flush if a large index was built or dropped, since an idle shard would have none."""
-        if not (indexes := _indexes(self._shard.keyspace)):
+        if not (indexes := self._shard.keyspace.indexes).contents:
             self._discard()
-        has_dropped = any(each.is_dropped and each.size >= MIN_DOCUMENTS for each in self._saved)
-        due = [each for each in indexes if each not in self._saved and each.size >= MIN_DOCUMENTS]
-        if not (has_dropped or due) or self._has_timer or self._flusher.in_progress:
+        if self._has_timer or self._flusher.in_progress:
+            self._due, self._checked_version = [], None
             return
+        self._update_due()
+        has_dropped, due = self._has_dropped, self._due
         for index in due:
             if (
                 not _lacks_much(index)
                 and index.size - sum([each.live_count for each in index.segments]) >= MIN_DOCUMENTS
             ):
+                indexes.activate(index)
                 index.close_draft()
         if not has_dropped and all(each.needs_maintenance or _lacks_much(each) for each in due):
             return
@@ -177,7 +196,7 @@ class IndexSaver:
         self.wake()
 
     def _retry_later(self) -> None:
-        self._saved.clear()
+        self._set_saved(())
         self._earliest_ms = self._node.steady_ms + RETRY_MS
         self.wake()
 
@@ -192,19 +211,23 @@ class IndexSaver:
                 index.seal()
             self.is_stopping = False
             self._needed.clear()
-            self._save(self._stamp)
+            self._save(self._stamp, self._small_unwritten(indexes))
             self._delete_unneeded()
             self._node.jobs.finish()
 
+    def _small_unwritten(self, indexes: list[Index]) -> set[Segment]:
+        unwritten = [each for index in indexes for each in index.segments if each.file_name not in self._written]
+        return {each for each in unwritten if each.size_bytes <= MAX_EMBEDDED_BYTES}
+
     # The files.
 
-    def _save(self, stamp: str) -> None:
+    def _save(self, stamp: str, embedded: Container[Segment] = ()) -> None:
         if self._node.disk.is_short:
             return
         from redraft.search.index.saved import Capture
 
-        capture = Capture(self._shard.keyspace, lambda: f"{self._random_name()}.segment")
-        self._saved = {each for each in _indexes(self._shard.keyspace) if not _lacks_much(each)}
+        capture = Capture(self._shard.keyspace, lambda: f"{self._random_name()}.segment", embedded)
+        self._set_saved([each for each in _indexes(self._shard.keyspace) if not _lacks_much(each)])
         self._needed[stamp] = {_state_name(stamp), *[each.file_name for each in capture.segments]}
         self._state_jobs.add(partial(self._state_job, stamp, capture))
 
@@ -264,4 +287,4 @@ class IndexSaver:
 def _lacks_much(index: Index) -> bool:
     """Whether many documents are yet to reach a sealed segment, apart from those of the draft."""
     unsealed = sum([each.size for each in index.segments if not each.is_sealed])
-    return not index.is_built or len(index.stale) + unsealed >= MIN_DOCUMENTS
+    return not index.is_built or len(index.stale) + len(index.stale_hidden) + unsealed >= MIN_DOCUMENTS

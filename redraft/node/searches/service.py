@@ -11,6 +11,7 @@ from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
+from redraft.node.searches.backlogs import Backlogs
 from redraft.node.searches.cursors import Cursors
 from redraft.node.searches.indexing import IndexingSlices
 from redraft.node.searches.snapshots import CLOSE, READ, RENEW, SWEEP_MS, SnapshotId, SnapshotRequest, Snapshots
@@ -35,6 +36,7 @@ class Searches:
         self.tasks, self.tiers = Tasks(node.clock, node.scheduler), Tiers()
         self.snapshots = Snapshots(node, self.tasks)
         self.indexing = IndexingSlices(node.clock, node.scheduler)
+        self.backlogs = Backlogs(node)
         self.cursors = Cursors(node.id, node.clock, node.registry.timers, node.clients.limits.replies.limit_bytes)
         self.running: dict[RunningSearch, None] = {}
         self._has_timer = False

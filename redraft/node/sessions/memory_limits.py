@@ -64,8 +64,9 @@ class MemoryLimits:
         return total
 
     def resident_bytes(self) -> int:
-        """The part of `used_bytes` that is in memory."""
-        return self.used_bytes() - sum([shard.keyspace.cold_bytes() for shard in self._shards.values()])
+        """The part of `used_bytes` that is in memory, and the transient copies of indexes."""
+        keyspaces = [shard.keyspace for shard in self._shards.values()]
+        return self.used_bytes() + sum([each.indexes.transient_bytes() - each.cold_bytes() for each in keyspaces])
 
     def pending_bytes(self) -> int:
         """The estimated growth from writes that were admitted and are not applied yet."""

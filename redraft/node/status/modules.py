@@ -33,7 +33,7 @@ def search_section(node: Node) -> dict[str, int]:
     return {
         "search_number_of_indexes": len({name for each in keyspaces for name in each.library.indexes}),
         "search_indexing": int(not all(each.is_built for each in contents)),
-        "search_stale_keys": sum([len(each.stale) for each in contents]),
+        "search_stale_keys": sum([len(each.stale) + len(each.stale_hidden) for each in contents]),
         "search_used_memory_indexes": sum([each.memory_bytes() for each in contents]),
         "search_snapshots": sum([len(each.indexes.searches) for each in keyspaces]),
         "search_tasks": node.searches.tasks.count,

@@ -35,6 +35,8 @@ def answer(
     """The encoded answer to a request, whose encoding is `data`. Raises ColdReadError."""
     try:
         index, is_committed = _choose_contents(keyspace, definition, request)
+        keyspace.indexes.activate(index)
+        keyspace.update_hidden_slots()
         index.time_ms = now_ms
         if not _catch_up(keyspace, index, is_committed=is_committed):
             progress = None

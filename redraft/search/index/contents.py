@@ -60,7 +60,7 @@ class Index:
     """Implements `keyspace.indexes.Contents`."""
 
     def __init__(self, definition: Definition, database: Database) -> None:
-        self.database, self.prefixes = database, definition.prefixes
+        self.database, self.definition, self.prefixes = database, definition, definition.prefixes
         self.schema = schema_of(definition)
         self.layouts = layouts_of(self.schema)
         self._condition = maybe_condition(self.schema)
@@ -74,6 +74,7 @@ class Index:
         """The number of indexed keys."""
         self.stale: dict[bytes, None] = {}
         """Ordered, so that a simulation builds the same segments in every process."""
+        self.stale_hidden: dict[bytes, None] = {}
         self.old_values = OldValues(database)
         self.is_built = False
         """Whether it has ever caught up."""
@@ -120,7 +121,7 @@ class Index:
     def drop(self) -> list[object]:
         """End its snapshots, and return the large containers for lazy freeing."""
         self.is_dropped, self._merging, self._merged, self._unsealed = True, None, {}, []
-        return [*self._drafts_of, self.stale, self._outdated, _Discarded(self.segments)]
+        return [*self._drafts_of, self.stale, self.stale_hidden, self._outdated, _Discarded(self.segments)]
 
     def precedes(self, definition: Definition) -> bool:
         """Whether it is built, and FT.ALTER turns its definition into this one."""
@@ -143,7 +144,7 @@ class Index:
     def backlog(self) -> Backlog:
         """What `adopt` needs besides the sealed segments."""
         is_complete = self.is_built and all(each.is_sealed for each in self.segments)
-        keys = [*self.stale, *self._draft.positions] if is_complete else [*self._outdated]
+        keys = [*self.stale, *self.stale_hidden, *self._draft.positions] if is_complete else [*self._outdated]
         return Backlog(keys, is_complete, self._periods.last_start_ms())
 
     def adopt(self, segments: list[Segment], backlog: Backlog) -> None:
@@ -169,9 +170,9 @@ class Index:
 
     # Following the keys.
 
-    def mark(self, key: bytes) -> None:
+    def mark(self, key: bytes, *, is_hidden: bool = False) -> None:
         """Make a key stale, before it changes."""
-        self.stale[key] = None
+        (self.stale_hidden if is_hidden else self.stale)[key] = None
         if key in self._drafts_of[hash(key) % PARTITIONS]:
             self._outdated.add(key)
             if self.old_values.readers:
@@ -193,10 +194,13 @@ class Index:
         """Take one step toward the current keys, and return its work."""
         for key in () if self.stale else self._periods.not_covering(self.time_ms, SCANNED_KEYS):
             self.mark(key)
-        work = self._reindex_some(limit) if self.stale else self._scan() if self._unscanned else 0
+        stale = self.stale if self.stale or not self.is_built else self.stale_hidden
+        work = self._reindex_some(stale, limit) if stale else self._scan() if self._unscanned else 0
         if not (self.stale or self._unscanned):
             self.stale.clear()  # it does not shrink otherwise
-            self._outdated.clear()
+            if not self.stale_hidden:
+                self.stale_hidden.clear()
+                self._outdated.clear()
             if not self.is_built:
                 self.close_draft()
             self.is_built, self.lacks_memory = True, False
@@ -218,19 +222,19 @@ class Index:
             self._unscanned.pop()
         return 10 + len(keys) / 4
 
-    def _reindex_some(self, limit: Work | None) -> float:
+    def _reindex_some(self, stale: dict[bytes, None], limit: Work | None) -> float:
         keys, documents, work = list[bytes](), list[list[list[Any]]](), 0.0
         self.answers.clear()
         try:
-            while self.stale and work < 4 * STEP_WORK:
-                values = self._maybe_values(key := self.stale.popitem()[0])
+            while stale and work < 4 * STEP_WORK:
+                values = self._maybe_values(key := stale.popitem()[0])
                 fingerprint = xxh3_64_intdigest(encoded := _encode(values))
                 filtering = self._condition.work.take() if self._condition else 0
                 work += (units := 5 + len(self.layouts) + len(encoded) / 25 + filtering)
                 if limit is not None:
-                    self.stale[key] = None  # in case the work runs out
+                    stale[key] = None  # in case the work runs out
                     limit.charge(3 * units)  # sealing takes the rest
-                    del self.stale[key]
+                    del stale[key]
                 self.reindexed += 1
                 self._outdated.discard(key)
                 drafts = self._drafts_of[hash(key) % PARTITIONS]
@@ -327,12 +331,20 @@ class Index:
 
     @property
     def has_work(self) -> bool:
-        return self.needs_maintenance or (self.is_behind and not self.lacks_memory)
+        return self.needs_maintenance or self._may_follow()
+
+    def _may_follow(self) -> bool:
+        return (self.is_behind or bool(self.stale_hidden)) and not self.lacks_memory
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether only a write or a new search can give it work."""
+        return not (self.is_behind or self.stale_hidden or self.needs_maintenance or self.old_values.readers)
 
     def step(self) -> float:
         """Do a step of background work, and return its size. Stale keys and the segments get equal shares. Raises
         ColdReadError."""
-        may_follow = self.is_behind and not self.lacks_memory
+        may_follow = self._may_follow()
         if not (may_follow and self.needs_maintenance):
             return self._follow() if may_follow else self._maintain()
         work = self._follow() if self._lead <= 0 and len(self._unsealed) < 3 else -self._maintain()
@@ -417,13 +429,19 @@ def index_of(keyspace: Keyspace, definition: Definition) -> Index:
     definition = definition.without_aliases()
     index = keyspace.indexes.contents.get((definition, keyspace.databases[0]))
     if not isinstance(index, Index):
-        keyspace.add_index_contents(definition, index := Index(definition, keyspace.databases[0]))
+        keyspace.add_index_contents(index := Index(definition, keyspace.databases[0]))
+    keyspace.indexes.activate(index)
     return index
 
 
-def maintained_indexes(keyspace: Keyspace) -> list[Index]:
-    """The contents of all indexes, including those from before an FT.ALTER while they are in use."""
-    current = {index_of(keyspace, each) for each in keyspace.library.indexes.values()}
-    if len(current) < len(keyspace.indexes.contents):
+def active_indexes(keyspace: Keyspace) -> list[Index]:
+    """The contents that may have work, including new ones, and those from before an FT.ALTER while they are in use."""
+    indexes, definitions, database = keyspace.indexes, keyspace.library.indexes, keyspace.databases[0]
+    if not indexes.has_all(definitions, database):
+        for each in definitions.values():
+            if (each.without_aliases(), database) not in indexes.contents:
+                index_of(keyspace, each)
         keyspace.prune_indexes()
-    return [each for each in keyspace.indexes.contents.values() if isinstance(each, Index)]
+    elif indexes.is_altering:
+        keyspace.prune_indexes()
+    return [each for each in indexes.active if isinstance(each, Index)]

@@ -22,7 +22,7 @@ from redraft.errors import CorruptDataError
 from redraft.search.index.columns import Column
 from redraft.search.work import spans
 
-FORMAT = 2
+FORMAT = 3
 """Raise this when the same documents give other columns, or a file changes its structure."""
 PIECE_BYTES, PIECE_STRINGS = 1 << 20, 2048
 _WORD_BYTES = 8

@@ -18,6 +18,7 @@ from redraft.ids import GroupId
 from redraft.levels import TRANSACTIONS
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.placement.migration.commit_delay import CommitDelay
+from redraft.node.placement.migration.index_pacing import IndexPacing
 from redraft.node.placement.migration.internal_client import InternalCommand, Operation, Steps, leads
 from redraft.node.placement.migration.pause_stats import PauseStats
 from redraft.node.placement.migration.payload_elision import PREPARED_KEYS, PayloadElision
@@ -238,7 +239,8 @@ class MigrationManager:
             if over:
                 shard_ctx.activate()
             if over and shard_ctx.is_ready_leader:
-                steps = _clear_steps(shard_ctx.shard.group, over[0], ownership, table.level)
+                indexing = IndexPacing(self._node, shard_ctx, shard_ctx.shard.group)
+                steps = _clear_steps(shard_ctx.shard.group, over[0], ownership, table.level, indexing)
                 self._clearing[shard_ctx.shard.group] = Operation(
                     self._node, self._registry, steps, shard_ctx.shard.raft.term
                 )
@@ -250,12 +252,13 @@ def _prepare_keys(shard_ctx: ShardContext, keys: int) -> bool:
     return keyspace.prepare_slots(keys) or keyspace.count_slots(keys)
 
 
-def _clear_steps(group: GroupId, number: int, ownership: Ownership, level: int) -> Steps:
+def _clear_steps(group: GroupId, number: int, ownership: Ownership, level: int, indexing: IndexPacing) -> Steps:
     if number in ownership.leaving:  # this tells a recovery that the keys are no longer complete
         slots = pack_slots(ownership.leaving[number].slots)
         yield InternalCommand(group, [b"REDRAFT", b"DECLINE", b"%d" % number, b"%d" % FINAL_ATTEMPT, slots, b""])
     answer = encode(MORE, 2)
     while answer == encode(MORE, 2):
+        yield from indexing.drain()
         answer = yield InternalCommand(group, [b"REDRAFT", b"CLEAR", b"%d" % number])
     if level >= TRANSACTIONS and not ownership.slots:
         yield InternalCommand(group, [b"REDRAFT", b"CLEAR-LIBRARY"])

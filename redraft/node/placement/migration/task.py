@@ -56,6 +56,7 @@ from redraft.keyspace.usage import KeyspaceUsage
 from redraft.levels import TRANSACTIONS, USAGE_HISTORY
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.placement.migration.chunks import InitialCopy, cold_keys, record_chunks
+from redraft.node.placement.migration.index_pacing import IndexPacing
 from redraft.node.placement.migration.internal_client import InternalCommand, OperationFailedError, Steps, Wait, expect
 from redraft.node.placement.migration.paged_copies import NamedKey, PagedCopies
 from redraft.node.placement.migration.payload_elision import PayloadElision
@@ -165,6 +166,7 @@ class MigrationTask:
         progress.changed = self._changed
         self._usage = UsageTransfer(self._keyspace, self._slots, self._uses_to_send)
         self._paged = PagedCopies(self._keyspace.cold_store.pages, self._changed)
+        self._indexing = IndexPacing(node, self._shard_ctx, move.to)
         self._copy: InitialCopy | None = None
         self._misses = 0
         """Number of consecutive elision misses (`payload_elision`)."""
@@ -392,9 +394,11 @@ class MigrationTask:
             progress.percent = min(99, copy.percent())  # the cursor passes a large value before it is copied
             yield self._bulk(recipe, found)
             yield from self._send_usage(self._usage.of_keys(found.database, found.all_keys()))
+            yield from self._indexing.limit_backlog()
             yield from self._prefetch(copy.cold_keys_ahead())
         self._copy = None
         yield None  # wait for all replies: elision misses count as changed keys
+        yield from self._indexing.drain()
 
     def _prefetch(self, keys: Iterable[ColdKey]) -> Steps:
         """If the disk is slow, wait until a background job has read the keys."""
@@ -416,6 +420,7 @@ class MigrationTask:
                 self.progress.urgency = MAX_URGENCY
             elif len(self._changed) > before // 2:
                 self.progress.urgency += 1
+            is_converging = len(self._changed) <= before // 2
             before, self._paged.chunks = len(self._changed), 0
             changes = self._take_changes()
             for first in range(0, len(changes), PREFETCHED_CHANGES):
@@ -426,6 +431,8 @@ class MigrationTask:
             if paged_chunks := self._paged.chunks:
                 yield None  # the next round then has the changes that were made while this one was in flight
             if before > FEW_CHANGES:  # the last rounds must stay short
+                if is_converging:  # otherwise waiting would leave more changes for the pause
+                    yield from self._indexing.drain()
                 yield from self._send_usage(self._usage.outdated())
         self.progress.urgency = MAX_URGENCY
         yield None

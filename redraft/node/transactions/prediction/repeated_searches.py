@@ -22,9 +22,9 @@ def reindex_rolled_back(keyspace: Keyspace) -> None:
     if not keyspace.library.indexes:
         return
     from redraft.search.execution.locked import INLINE_KEYS
-    from redraft.search.index.contents import maintained_indexes
+    from redraft.search.index.contents import active_indexes
 
-    for index in maintained_indexes(keyspace):
+    for index in active_indexes(keyspace):
         if index.is_built and len(index.stale) > INLINE_KEYS:
             with suppress(ColdReadError):  # the next search reports it
                 index.catch_up(keyspace.indexes.marks)
