@@ -70,6 +70,7 @@ def test_imports_and_restores_copy_a_cluster_with_a_node_that_holds_nothing(star
     eventually(lambda: Connection(empty.port)("GET", "k") == b"v")
     status, output = redraft("import", f"redis://127.0.0.1:{empty.port}", "--scan", "-a", into)
     assert (status, client("GETDEL", "k")) == (0, b"v"), output
+    assert "the source has 1 key" in output
     first.kill()
     renamed = start("d", "--bootstrap", "--rename-command", "dump", "", "--rename-command", "scan", "")
     Connection(renamed.port)("SET", "k", "w")

@@ -186,10 +186,7 @@ class LiveImport:
         self._source.check(self._notify)
         if not dry_run:
             check_target(self._connector, existing, self._databases(), can_keep=True)
-        counts = {number: count.keys for number, count in self._source.key_counts().items()}
-        if "redraft_version" in self._source.info("server"):
-            with self._source.connect() as node:
-                counts = database_sizes(node)
+        counts = self._source_sizes()
         scanned = ScanSource(self._source.connect, counts, self._selection)
         if dry_run:
             for _ in scanned.records():
@@ -372,9 +369,16 @@ class LiveImport:
         finally:
             signal.signal(signal.SIGINT, before)
 
+    def _source_sizes(self) -> dict[int, int]:
+        """The number of keys in each database of the source, in all of its shards if it is a redraft cluster."""
+        if "redraft_version" not in self._source.info("server"):
+            return {number: count.keys for number, count in self._source.key_counts().items()}
+        with self._source.connect() as node:
+            return database_sizes(node)
+
     def _databases(self) -> set[int]:
         """The target's databases that receive the source's keys."""
-        return {number for number in map(self._selection.database, self._source.key_counts()) if number is not None}
+        return {number for number in map(self._selection.database, self._source_sizes()) if number is not None}
 
     def _outcome(self, evictions: EvictionWatch) -> dict[str, Any]:
         return {"compared": self._compare(), "evicted": evictions.has_evicted()}
@@ -385,10 +389,10 @@ class LiveImport:
         if self._selection.matches is not None:
             return counts
         with self._connector() as target:
-            for number, count in self._source.key_counts().items():
+            for number, count in self._source_sizes().items():
                 target_db = self._selection.database(number)
                 if target_db is not None:
-                    counts.setdefault(str(target_db), [0, keys_in(target, target_db)])[0] += count.keys
+                    counts.setdefault(str(target_db), [0, keys_in(target, target_db)])[0] += count
         return counts
 
 
