@@ -10,7 +10,8 @@ from redraft.keyspace.indexes import Definition
 from redraft.search.documents import Cell
 
 SNAPSHOT_LOST = (
-    "TRYAGAIN the search has lost its snapshot: a node failed, the index was dropped, or too much has changed"
+    "TRYAGAIN the search has lost its snapshot: a node failed, a replica moved, the index was dropped, "
+    "or too much has changed"
 )
 
 

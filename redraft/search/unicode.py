@@ -86,6 +86,11 @@ def folded(text: bytes) -> bytes:
     return _converter("fold")(characters(text.lower())).encode(errors="surrogateescape")
 
 
+def has_capital_sigma(text: bytes) -> bool:
+    """Whether `lowered` may give another result for the parts of a text."""
+    return _SIGMA.encode() in text
+
+
 def has_sigma(text: bytes) -> bool:
     """Whether a text has a small sigma, the only letter whose lower case depends on its place in a word."""
     return _SMALL_SIGMAS[0] in text or _SMALL_SIGMAS[1] in text

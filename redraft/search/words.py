@@ -6,10 +6,13 @@ import re
 from functools import cache
 from typing import Any
 
-from redraft.search.unicode import is_letters, lowered
+from redraft.search.unicode import has_capital_sigma, is_letters, lowered
 
 WORD_BYTE = r"(?>[0-9A-Za-z_\x80-\xff]|\\[^\x00])"
 _WORDS = re.compile(f"{WORD_BYTE}++".encode()).findall
+_BREAK = re.compile(rb"[^0-9A-Za-z_\x80-\xff\\](?<!\\.)", re.DOTALL)
+_CASE_BREAK = re.compile(rb"[^0-9A-Za-z_\x80-\xff\\'.:^`](?<!\\.)", re.DOTALL)
+"""Without the punctuation that Unicode ignores when it chooses a final sigma."""
 _DOLLAR = re.compile(rb"(\\.)|\$", re.DOTALL)
 _ESCAPE = re.compile(rb"\\(.)", re.DOTALL)
 _QUERY_ESCAPE = re.compile(rb"\\([^0-9A-Za-z])")
@@ -30,6 +33,11 @@ def words_of(text: bytes) -> list[bytes]:
     """The words of a text, none of which has a zero byte."""
     text = lowered(text)
     return list(map(unescaped, _WORDS(text))) if b"\\" in text else text.translate(_SEPARATED).split()
+
+
+def breaks_in(text: bytes) -> re.Pattern[bytes]:
+    """Matches where a text can be divided without changing its words."""
+    return _CASE_BREAK if has_capital_sigma(text) else _BREAK
 
 
 def readings_of(phrase: bytes, dialect: int) -> list[list[bytes]]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import chain, compress, count, islice, pairwise, starmap
@@ -24,6 +24,9 @@ from redraft.search.work import Steps, batches, spans
 Array: TypeAlias = NDArray[Any]
 STEP_VALUES, STEP_BYTES, STEP_TERMS = 8192, 512 << 10, 1024
 TERM_BYTES = 48
+LARGE_BYTES = 8192
+"""A field with more text is *deferred*: it is converted in steps, when its segment is sealed."""
+MAX_EXPECTED_TERMS = 10_000
 STRINGS = "I"
 """The type code of a column of strings."""
 NOTHING: Array = numpy.zeros(0, numpy.intp)
@@ -79,6 +82,26 @@ class Column:
             return ((positions[each], numpy.arange(each.start, each.stop)) for each in spans(len(positions), size))
         return expand(self.starts, positions, size)
 
+    def divided_rows_of(self, positions: Array, size: int = STEP_VALUES) -> Iterator[tuple[Array, Array]]:
+        """Like `rows_of`, but a document with more than `size` values takes several batches."""
+        for run, is_large in self.runs_of(positions, size):
+            if not is_large:
+                yield from ((rows, owners + run.start) for rows, owners in self.rows_of(positions[run], size))
+                continue
+            first, end = self.starts[positions[run.start] :][:2].tolist()
+            for span in spans(end - first, size):
+                rows = numpy.arange(first + span.start, first + span.stop)
+                yield rows, numpy.full(len(rows), run.start)
+
+    def runs_of(self, positions: Array, size: int) -> Iterator[tuple[slice, bool]]:
+        """Divide `positions` into single documents with more than `size` values (True), and the runs between them."""
+        first = 0
+        if not self.is_single and len(self.values) > size:
+            for at in (numpy.diff(self.starts)[positions] > size).nonzero()[0].tolist():
+                yield slice(first, at), False
+                yield slice(at, first := at + 1), True
+        yield slice(first, len(positions)), False
+
     def code_of(self, term: bytes) -> int:
         """The code of a string, or -1."""
         code = bisect_left(self.terms, term)
@@ -122,6 +145,8 @@ class Layout(NamedTuple):
     derive: Callable[[Column], Steps[dict[str, Array]]] | None = None
     repeats: bool = False
     """Whether many documents tend to have the same values."""
+    in_pieces: Callable[[list[bytes]], Iterator[tuple[list[bytes], int]]] | None = None
+    """Yields the result of `convert` in parts, each with the number of bytes that it has read."""
 
 
 class ColumnDraft:
@@ -133,38 +158,67 @@ class ColumnDraft:
         self._lengths = array("I")
         self.values = array(layout.type_code)
         self._codes: dict[bytes, int] = defaultdict(count().__next__)
-        self._term_bytes = 0
+        self._deferred: dict[int, list[bytes]] = {}
+        """By position."""
+        self._term_bytes = self.deferred_bytes = 0
 
     def memory_bytes(self) -> int:
         """An estimate for the finished column."""
         terms = self._term_bytes + TERM_BYTES * len(self._codes)
-        return 4 * len(self._lengths) + self.values.itemsize * len(self.values) + terms
+        return 4 * len(self._lengths) + self.values.itemsize * len(self.values) + terms + self.deferred_bytes
 
     @property
     def term_count(self) -> int:
-        return len(self._codes)
+        """It includes an estimate for the deferred values."""
+        return len(self._codes) + min(self.deferred_bytes // 64, MAX_EXPECTED_TERMS * len(self._deferred))
 
-    def extend(self, documents: list[list[list[Any]]]) -> None:
-        """Add documents, each with its lists of values."""
+    def extend(self, documents: list[list[list[Any]]], large: list[int]) -> None:
+        """Add documents, each with its lists of values. Only those at the indexes `large` may exceed `LARGE_BYTES`."""
         type_code, width = self._layout.type_code, self._layout.width
         lists: list[Any] = [*map(itemgetter(self._layout.source), documents)]
+        for at in large if self._layout.in_pieces else ():
+            if (size := sum(map(len, lists[at]))) > LARGE_BYTES:
+                self._deferred[len(self._lengths) + at], lists[at] = lists[at], []
+                self.deferred_bytes += size
         if not any(lists):
             self._lengths.frombytes(bytes(self._lengths.itemsize * len(lists)))
             return
         if self._convert is not None:
             lists = [*starmap(self._convert, lists)]
         self._lengths.fromlist([*map(len, lists)])
-        values, codes, known = chain.from_iterable(lists), self._codes, len(self._codes)
+        values = chain.from_iterable(lists)
         if width:
             self.values.frombytes(b"".join(values))
         elif type_code == STRINGS:
-            self.values.fromlist([*map(codes.__getitem__, values)])
-            self._term_bytes += sum(map(len, islice(reversed(codes), len(codes) - known)))
+            self._add_strings(values)
         else:
             self.values.extend(values)
 
+    def _add_strings(self, strings: Iterable[bytes]) -> None:
+        codes, known = self._codes, len(self._codes)
+        self.values.fromlist([*map(codes.__getitem__, strings)])
+        self._term_bytes += sum(map(len, islice(reversed(codes), len(codes) - known)))
+
+    def discard(self, position: int) -> None:
+        """Release the deferred values of a deleted document."""
+        self.deferred_bytes -= sum(map(len, self._deferred.pop(position, ())))
+
+    def convert_deferred(self, positions: Array) -> Steps[Array]:
+        """Append the deferred values as further documents, and return where those at `positions` are then."""
+        if not self._deferred or self._layout.in_pieces is None:
+            return positions
+        places = numpy.arange(len(self._lengths))
+        while self._deferred:
+            (position, values), before = self._deferred.popitem(), len(self.values)
+            for strings, read_bytes in self._layout.in_pieces(values):
+                self._add_strings(strings)
+                yield 2 + read_bytes / 25
+            places[position] = len(self._lengths)
+            self._lengths.append(len(self.values) - before)
+        return places.take(positions)
+
     def finish(self) -> Steps[Column]:
-        """The input for `merged`, with the documents in the order of their addition."""
+        """The input for `merged`, with the documents in the order of their addition. It follows `convert_deferred`."""
         layout, values = self._layout, numpy.asarray(self.values)
         column = Column(
             starts_of(numpy.asarray(self._lengths)), values.reshape(-1, layout.width) if layout.width else values
@@ -213,7 +267,7 @@ def used_terms(column: Column, positions: Array) -> Steps[Array]:
     if len(positions) == len(column.starts) - 1:
         return numpy.ones(len(column.terms), bool)
     used = numpy.zeros(len(column.terms), bool)
-    for rows, _ in column.rows_of(positions):
+    for rows, _ in column.divided_rows_of(positions):
         used[column.values[rows]] = True
         yield 20 + len(rows) / 50
     return used
@@ -235,7 +289,7 @@ def merged(layout: Layout, columns: list[Column], sources: list[Array], targets:
     size = max(1, min(STEP_VALUES, STEP_BYTES // (element.itemsize * (layout.width or 1))))
     for number, (column, source, target) in enumerate(inputs):
         shifts = result.starts[target] - column.starts[source]
-        for rows, owners in column.rows_of(source, size):
+        for rows, owners in column.divided_rows_of(source, size):
             values = column.values[rows]
             result.values[rows + shifts[owners]] = values if codes is None else codes[number][values]
             yield 20 + 200 * len(rows) / size

@@ -26,6 +26,7 @@ from redraft.keyspace.indexes import Definition
 from redraft.keyspace.keyspace import Keyspace
 from redraft.search.conditions import maybe_condition
 from redraft.search.documents import InvalidDocumentError, maybe_source
+from redraft.search.index.columns import LARGE_BYTES
 from redraft.search.index.layouts import FINGERPRINT, layouts_of
 from redraft.search.index.old_values import OldValues
 from redraft.search.index.segments import MERGED_SEGMENTS, Draft, Segment, choose_merge, combine, fullness, is_sparse
@@ -40,6 +41,8 @@ PARTITIONS = 64
 """The table of keys has this many parts, so that none takes long to grow."""
 TINY, SMALL = 1 / 2048, 1 / 128
 """A new segment includes a last one of the first `fullness`, or up to the second if that is not much larger."""
+MAX_DEFERRED_BYTES = 128 << 10
+"""A draft with more deferred text is sealed once the segments need no other work, so that no search has to."""
 
 _NUMBER = attrgetter("number")
 _encode = msgspec.msgpack.Encoder(enc_hook=lambda vector: vector.tobytes()).encode
@@ -223,7 +226,7 @@ class Index:
         return 10 + len(keys) / 4
 
     def _reindex_some(self, stale: dict[bytes, None], limit: Work | None) -> float:
-        keys, documents, work = list[bytes](), list[list[list[Any]]](), 0.0
+        keys, documents, large, work = list[bytes](), list[list[list[Any]]](), list[int](), 0.0
         self.answers.clear()
         try:
             while stale and work < 4 * STEP_WORK:
@@ -241,12 +244,14 @@ class Index:
                 if (key not in drafts or self._delete_if_changed(key, drafts, fingerprint)) and values is not None:
                     drafts[key] = self._draft_number
                     values.append([fingerprint])
+                    if len(encoded) > LARGE_BYTES:
+                        large.append(len(keys))
                     keys.append(key)
                     documents.append(values)
         finally:
             if keys:
                 self.size += len(keys)
-                self._draft.extend(keys, documents)
+                self._draft.extend(keys, documents, large)
         # A search has to wait until the draft is sealed, so only a build makes it large, which saves a merge.
         if self._draft.fullness() * (MERGED_SEGMENTS if self.is_built else 1) >= 0.98:
             self.close_draft()
@@ -286,7 +291,7 @@ class Index:
         if (position := self._draft.positions.get(key)) is not None:
             if self._draft.columns[FINGERPRINT].values[position] == fingerprint:
                 return False
-            del self._draft.positions[key]
+            self._draft.delete(key)
         else:
             segment = self.segments[bisect_left(self.segments, drafts[key], key=_NUMBER)]
             if segment.maybe_fingerprint(key) == fingerprint:
@@ -327,7 +332,8 @@ class Index:
 
     @property
     def needs_maintenance(self) -> bool:
-        return bool(self._unsealed or self._merging or self._may_merge or self.old_values.released)
+        has_deferred = self._draft.deferred_bytes > MAX_DEFERRED_BYTES and not self.stale and self.is_built
+        return has_deferred or bool(self._unsealed or self._merging or self._may_merge or self.old_values.released)
 
     @property
     def has_work(self) -> bool:
@@ -348,7 +354,7 @@ class Index:
         if not (may_follow and self.needs_maintenance):
             return self._follow() if may_follow else self._maintain()
         work = self._follow() if self._lead <= 0 and len(self._unsealed) < 3 else -self._maintain()
-        self._lead = max(self._lead + work, -STEP_WORK)
+        self._lead = max(self._lead + min(work, 10 * STEP_WORK), -STEP_WORK)  # more is mostly deferred
         return abs(work)
 
     def _maintain(self) -> float:
@@ -368,6 +374,8 @@ class Index:
                 return work
             del self._unsealed[0]
             self._on_segments_changed()
+        elif self.needs_maintenance:
+            self.close_draft()
         return 10 + 3 * len(self.segments)
 
     def _finish_merge(self, result: Segment) -> None:

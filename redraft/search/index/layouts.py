@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from array import array
-from collections.abc import Container
+from collections.abc import Container, Iterator
 from functools import cache, lru_cache, partial
 from itertools import filterfalse
 from typing import Any, TypeAlias
@@ -17,7 +18,7 @@ from redraft.search.index.quantization import derive_from_vectors
 from redraft.search.schema import GEO, NUMERIC, TAG, TEXT, Field, Schema
 from redraft.search.unicode import folded, lowered
 from redraft.search.vectors import type_code_of
-from redraft.search.words import stem_of, words_of
+from redraft.search.words import breaks_in, stem_of, words_of
 from redraft.search.work import Steps
 
 Name: TypeAlias = tuple[str, bytes]
@@ -40,6 +41,9 @@ SCORE = ("score", b"")
 """With SCORE_FIELD, this precedes the fingerprint."""
 
 SKETCH_SIZE, MAX_CACHED_BYTES = 512, 32
+PIECE_BYTES = 2048
+"""A large value is converted about this much at a time."""
+_CHARACTER_START = re.compile(rb"[^\x80-\xbf]")
 GAP = b"\0"
 """In a TEXT field's words, this separates values, and stands for a value without words."""
 EMPTY = b""
@@ -69,12 +73,16 @@ def _field_layouts(schema: Schema, field: Field, source: int) -> dict[str, Layou
         return {VALUES: Layout(source, "d", lambda *points: [array("d", each) for each in points], width=2)}
     if field.kind == TEXT:
         words = partial(_words, schema.stopword_set(), "INDEXEMPTY" in field.flags)
+        in_pieces = partial(_words_in_pieces, *words.args)
         hash_term = _term_hasher("" if "NOSTEM" in field.flags else schema.language)
-        found = {TERMS: Layout(source, STRINGS, words, hash_term=hash_term, derive=_derive_from_words)}
+        found = {
+            TERMS: Layout(source, STRINGS, words, hash_term=hash_term, derive=_derive_from_words, in_pieces=in_pieces)
+        }
     else:
-        found = {TERMS: Layout(source, STRINGS, partial(_tags, field), derive=invert, repeats=True)}
+        tags, in_pieces = partial(_tags, field), partial(_tags_in_pieces, field)
+        found = {TERMS: Layout(source, STRINGS, tags, derive=invert, repeats=True, in_pieces=in_pieces)}
     if schema.lowers(field):
-        found[LOWERED] = Layout(source, STRINGS, lambda *values: [*map(folded, values[:1])], repeats=field.kind == TAG)
+        found[LOWERED] = Layout(source, STRINGS, _folded, repeats=field.kind == TAG, in_pieces=_folded_in_pieces)
     if field.kind == TAG or ("SORTABLE" in field.flags and LOWERED not in found):
         found[VALUES] = Layout(source, STRINGS, (lambda *values: values[:1]) if schema.is_json else None)
     return found
@@ -98,6 +106,47 @@ def _words(stopwords: Container[bytes], indexes_empty: bool, *values: bytes) -> 
             words.append(GAP)
         words += filterfalse(stopwords.__contains__, words_of(value)) if value else [EMPTY] * indexes_empty
     return words or [GAP] * bool(values)
+
+
+def _folded(*values: bytes) -> list[bytes]:
+    return [*map(folded, values[:1])]
+
+
+def _pieces(text: bytes, breaks: re.Pattern[bytes]) -> Iterator[bytes]:
+    """Divide a text before some matches of a pattern."""
+    start = 0
+    while found := breaks.search(text, start + PIECE_BYTES):
+        yield text[start : found.start()]
+        start = found.start()
+    yield text[start:]
+
+
+def _tags_in_pieces(field: Field, values: list[bytes]) -> Iterator[tuple[list[bytes], int]]:
+    breaks = re.compile(re.escape(field.separator))
+    for value in values:
+        for at, piece in enumerate(_pieces(value, breaks) if field.separator else [value]):
+            yield _tags(field, piece.removeprefix(field.separator) if at else piece), len(piece)
+
+
+def _words_in_pieces(
+    stopwords: Container[bytes], indexes_empty: bool, values: list[bytes]
+) -> Iterator[tuple[list[bytes], int]]:
+    has_words = False
+    for value in values:
+        yield [GAP] * has_words, 0
+        for piece in _pieces(value, breaks_in(value)):
+            words = _words(stopwords, indexes_empty, piece)
+            has_words |= words != [GAP]
+            yield [] if words == [GAP] else words, len(piece)
+    yield [GAP] * (not has_words), 0
+
+
+def _folded_in_pieces(values: list[bytes]) -> Iterator[tuple[list[bytes], int]]:
+    parts = []
+    for piece in _pieces(values[0], _CHARACTER_START):
+        parts.append(folded(piece))
+        yield [], len(piece)
+    yield [b"".join(parts)], 0
 
 
 @cache

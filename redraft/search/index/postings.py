@@ -8,7 +8,7 @@ from itertools import repeat
 import numpy
 
 from redraft.search.index.columns import STEP_VALUES, Array, Column, expand, starts_of
-from redraft.search.work import Steps
+from redraft.search.work import Steps, spans
 
 FEW_TERMS = 8
 
@@ -21,19 +21,42 @@ def _runs(values: Array) -> tuple[Array, Array, Array]:
     return values[edges[:-1]], edges[:-1], edges[1:] - edges[:-1]
 
 
+def _counted_pairs(column: Column) -> Iterator[tuple[Array, Array] | float]:
+    """Yields work, and sorted batches of distinct `code << 16 | position` with their frequencies."""
+    documents = numpy.arange(len(column.starts) - 1)
+    for run, is_large in column.runs_of(documents, 2 * STEP_VALUES):
+        if not is_large:
+            for rows, owners in column.rows_of(documents[run]):
+                (pairs := column.values[rows].astype(numpy.int64) << 16 | owners + run.start).sort()
+                yield 20 + len(rows) / 40
+                pairs, _, counts = _runs(pairs)
+                yield pairs, counts
+            continue
+        values = column.values[column.starts[run.start] : column.starts[run.stop]]
+        counts = numpy.zeros(len(column.terms), numpy.int64)
+        for span in spans(len(values), STEP_VALUES):
+            numpy.add.at(counts, values[span], 1)
+            yield 10 + STEP_VALUES / 100
+        for span in spans(len(counts), STEP_VALUES):
+            yield 20
+            if len(codes := counts[span].nonzero()[0] + span.start):
+                yield codes << 16 | run.start, counts[codes]
+
+
 def invert(column: Column) -> Steps[dict[str, Array]]:
     """Build the postings, by a counting sort."""
     totals, parts, highest = numpy.zeros(len(column.terms), numpy.int32), [], 1
-    for rows, positions in column.rows_of(numpy.arange(len(column.starts) - 1)):
-        (pairs := column.values[rows].astype(numpy.int64) << 16 | positions).sort()
-        yield 20 + len(rows) / 40
-        pairs, _, counts = _runs(pairs)
+    for batch in _counted_pairs(column):
+        if not isinstance(batch, tuple):
+            yield batch
+            continue
+        pairs, counts = batch
         codes, firsts, lengths = _runs(pairs >> 16)
         ranks: Array = numpy.arange(len(pairs)) + (totals[codes] - firsts).repeat(lengths)
         totals[codes] += lengths
         highest = max(highest, int(counts.max()))
         parts.append((pairs, ranks.astype(numpy.uint16), counts.astype(numpy.min_scalar_type(highest))))
-        yield 30 + len(rows) / 40
+        yield 30 + len(pairs) / 40
     starts = starts_of(totals)
     documents, frequencies = (
         numpy.empty(starts[-1], numpy.uint16),

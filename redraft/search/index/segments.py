@@ -39,15 +39,31 @@ class Draft:
         self.columns = {name: ColumnDraft(each) for name, each in layouts.items()}
         self.positions: dict[bytes, int] = {}
         """Those of the documents that have not been deleted again."""
-        self.size = self.size_bytes = 0
+        self.size = self.size_bytes = self.deferred_bytes = 0
 
-    def extend(self, keys: list[bytes], documents: list[list[list[Any]]]) -> None:
-        """Add documents, each with its lists of values."""
+    def extend(self, keys: list[bytes], documents: list[list[list[Any]]], large: list[int]) -> None:
+        """Add documents, as in `ColumnDraft.extend`."""
         self.positions.update(zip(keys, count(self.size)))
         for column in self.columns.values():
-            column.extend(documents)
+            column.extend(documents, large)
         self.size += len(keys)
+        self._measure()
+
+    def delete(self, key: bytes) -> None:
+        """Delete a document."""
+        position = self.positions.pop(key)
+        if self.deferred_bytes:
+            for column in self.columns.values():
+                column.discard(position)
+            self._measure()
+
+    def _measure(self) -> None:
+        self.deferred_bytes = sum([each.deferred_bytes for each in self.columns.values()])
         self.size_bytes = sum([each.memory_bytes() for each in self.columns.values()])
+
+    @property
+    def live_bytes(self) -> int:
+        return (self.size_bytes - self.deferred_bytes) * len(self.positions) // self.size + self.deferred_bytes
 
     def fullness(self) -> float:
         """Its size as a fraction of the largest draft."""
@@ -123,7 +139,7 @@ def combine(layouts: Mapping[Name, Layout], number: int, segments: Sequence[Segm
     if draft is not None:
         size, size_bytes = (
             size + len(draft.positions),
-            size_bytes + draft.size_bytes * len(draft.positions) // draft.size,
+            size_bytes + draft.live_bytes,
         )
     return Segment(number, size, size_bytes, _build(layouts, [(each, len(each.deleted)) for each in segments], draft))
 
@@ -148,6 +164,7 @@ def _build(layouts: Mapping[Name, Layout], versions: list[tuple[Segment, int]], 
     for name, layout in layouts.items():
         inputs = [each.table.columns[name] for each, _ in versions]
         if draft is not None:
+            sources[-1] = yield from draft.columns[name].convert_deferred(numpy.asarray(positions))
             inputs.append((yield from draft.columns.pop(name).finish()))
         columns[name] = yield from merged(layout, inputs, sources, targets)
     return Table(keys, numpy.asarray(slots), columns)

@@ -72,7 +72,9 @@ def test_the_second_copy_of_an_altered_index_counts_toward_the_capacity_only(wor
         client.pipeline("FT.ALTER i SCHEMA ADD n NUMERIC")
         assert [client("SET", "a", 1) for _ in range(3)] == [b"OK"] * 3
         assert limits.used_bytes() < limit < limits.resident_bytes()
-    assert client.pipeline("SET a 1", "FT.SEARCH i @n==1 LIMIT 0 0 DIALECT 2") == [b"OK", [1000]]
+    assert client("SET", "a", 1) == b"OK"
+    assert client("FT.SEARCH", "i", "@n:[1 1]", "LIMIT", 0, 0) == [1000]
+    client("SET", "a", 1)
     assert limits.resident_bytes() < limit
 
 
@@ -102,6 +104,7 @@ def test_requests_visit_only_their_own_indexes_and_small_ones_share_a_file(world
     indexes = world.node.shards[0].shard.keyspace.indexes
     assert indexes.memory_bytes() == sum(each.memory_bytes() for each in indexes.contents.values())
     for _ in range(2):
+        world.finish()
         flush_at_stop(world.node)
         assert len(world.image.index_files.names()) == 1
         world.restart()

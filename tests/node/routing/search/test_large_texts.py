@@ -1,0 +1,61 @@
+"""Large values are indexed in short steps, with the same result."""
+
+from __future__ import annotations
+
+import json
+from random import Random
+from unittest import mock
+
+from redraft.search.index import layouts
+from redraft.search.index.contents import Index
+from redraft.search.index.encoding import encode
+from redraft.search.work import NO_LIMIT
+from support.search_samples import small_sizes
+
+
+def contents(world):
+    return world.node.shards[0].shard.keyspace.indexes.contents
+
+
+def test_the_columns_do_not_depend_on_where_values_are_divided(world, client):
+    random, letters = Random(1), [*"aB ,,.'\\\0ßÉ\N{GREEK CAPITAL LETTER SIGMA}", "the "]
+
+    def text():
+        return "".join(random.choices(letters, k=random.choice((0, 1, 9, 90))))
+
+    def tables():
+        for index in [Index(*each) for each in contents(world)]:
+            index.catch_up(NO_LIMIT)
+            index.seal()
+            yield b"".join(encode(index.segments[0].table))
+
+    client.pipeline(
+        "FT.CREATE h SCHEMA t TEXT SORTABLE t AS g TAG INDEXEMPTY",
+        "FT.CREATE j ON JSON SCHEMA $.* AS t TEXT $.* AS e TEXT INDEXEMPTY $.* AS g TAG",
+    )
+    for n in range(60):
+        client("HSET", n, "t", text())
+        client("JSON.SET", f"j{n}", "$", json.dumps([text() for _ in range(n % 4)]))
+    expected = [*tables()]
+    sizes = {"contents.LARGE_BYTES": 0, "columns.LARGE_BYTES": 4, "layouts.PIECE_BYTES": 2, "postings.STEP_VALUES": 8}
+    with small_sizes(**{f"search.index.{name}": n for name, n in (sizes | {"segments.MAX_DOCUMENTS": 999}).items()}):
+        assert [*tables()] == expected
+
+
+def test_a_large_text_is_indexed_in_short_steps_and_only_in_its_last_version(world, client):
+    client.pipeline("FT.CREATE i SCHEMA t TEXT n NUMERIC")
+    client("HSET", "k", "t", text := " ".join([f"w{n % 999}" for n in range(100_000)]))
+    assert client("FT.SEARCH", "i", '"w998 w0"', "NOCONTENT") == [1, b"k"]
+    index, steps = Index(*next(iter(contents(world)))), []
+    index.is_built = True
+    with mock.patch.object(layouts, "words_of", wraps=layouts.words_of) as words_of:
+        with mock.patch.object(world.node.shards[0].indexer, "_behind", return_value=[]):
+            for _ in range(3):
+                client("HINCRBY", "k", "n", 1)
+                index.mark(b"k")
+                index.catch_up(1)
+        assert not words_of.called
+        while index.has_work:
+            steps.append(index.step())
+    lengths = [len(each.args[0]) for each in words_of.call_args_list]
+    assert (sum(lengths), max(lengths) < 5000, max(steps) < 600) == (len(text), True, True)
