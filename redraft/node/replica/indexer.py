@@ -117,7 +117,7 @@ class Indexer:
         behind, slices = self._behind(), self._slices
         with suppress(ColdReadError):
             while behind:
-                slices.work += behind[0].step()
+                slices.work += self._step_of(behind[0])
                 if not behind[0].has_work:
                     del behind[0]
                 if not slices.has_room():
@@ -125,6 +125,15 @@ class Indexer:
         self._after_indexing()
         if self._behind():
             slices.enqueue(self._take_turn)
+
+    def _step_of(self, index: Index) -> float:
+        """Take a step. The memory for imported keys is attributed to their migration (`memory.duplicate_keys`)."""
+        keyspace = self._shard.keyspace
+        if keyspace.ownership is None or not keyspace.ownership.coming or index.is_behind:
+            return index.step()
+        before_bytes, work = index.memory_bytes(), index.step()
+        keyspace.migrations.add(max(keyspace.ownership.coming), index.memory_bytes() - before_bytes)
+        return work
 
     def _after_indexing(self) -> None:
         if not self._shard.raft.is_halted:

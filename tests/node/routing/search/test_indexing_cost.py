@@ -110,3 +110,13 @@ def test_requests_visit_only_their_own_indexes_and_small_ones_share_a_file(world
         world.restart()
         assert world.connect().pipeline("FT.SEARCH i11 red LIMIT 0 0") == [[1]]
         assert not any(each.reindexed for each in world.node.shards[0].shard.keyspace.indexes.contents.values())
+
+
+def test_the_indexed_copies_of_a_split_do_not_count_toward_maxmemory():
+    (call := Caller(fleet := search_fleet("one shard")))(*documents(600))
+    node = fleet[1].node
+    before = node.clients.limits.used_bytes()
+    with mock.patch("redraft.node.placement.migration.manager.MigrationManager._clear"):
+        call("REDRAFT SPLIT 1")
+        finish_moves(fleet)
+        assert node.clients.limits.used_bytes() - node.memory.duplicates.total_bytes() < 1.03 * before
