@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from itertools import dropwhile
 
 from redraft.cli.transfer.command_stream import Change
 from redraft.cli.transfer.field_commands import expire_each, expire_fields, fields_clause, split_fields
@@ -49,9 +50,15 @@ REPLACING_NAMES = (b"FT.DROPINDEX", b"FT.ALIASUPDATE", b"FT.ALIASDEL")
 _FIELD_TYPES = (b"TEXT", b"TAG", b"NUMERIC", b"GEO", b"VECTOR")
 
 
+def _adds_several_fields(argv: Argv) -> bool:
+    """Whether a type follows that of FT.ALTER's first field, whose name may be that of a type."""
+    words = [*dropwhile(b"ADD".__ne__, map(bytes.upper, argv[2:]))]
+    return any(each in _FIELD_TYPES for each in words[5 if words[2:3] == [b"AS"] else 3 :])
+
+
 def is_already_done(argv: Argv, error: str) -> bool:
     """Whether an error means that the target has a command's effect. One duplicate fails all fields of FT.ALTER."""
-    if argv[0] == b"FT.ALTER" and sum([each.upper() in _FIELD_TYPES for each in argv[2:]]) > 1:
+    if argv[0] == b"FT.ALTER" and _adds_several_fields(argv):
         return False
     return argv[0] in _ALREADY_DONE and _ALREADY_DONE[argv[0]] in error
 

@@ -13,6 +13,7 @@ import redis
 from redraft.cli.common.client import RefusedError
 from redraft.cli.transfer.index_writer import IndexWriter
 from redraft.cli.transfer.search_indexes import command_lines, read_indexes
+from redraft.cli.transfer.translation import is_already_done
 from redraft.node.routing.search.definitions import parse_definition
 from redraft.rdb import writer
 from redraft.rdb.file import FileReader, ModuleMetadata
@@ -80,6 +81,11 @@ def test_an_import_names_what_it_leaves_out_and_replays_index_commands(server, r
             assert client.execute_command("FT.INFO", "users")[-3] == [b"live", b"new"]  # the target had the first
             assert client.execute_command("FT._LIST") == [b"users"]
     assert run(saved + pack((*words("FT._ALTERIFNX users SCHEMA ADD age NUMERIC city TAG"),))).status == 4
+
+
+def test_a_repeated_field_is_skipped_even_if_it_is_named_like_a_type():
+    for fields, is_done in {"text TEXT": True, "geo AS tag TAG SORTABLE": True, "tag TAG n NUMERIC": False}.items():
+        assert is_already_done([*words(f"FT.ALTER add SCHEMA ADD {fields}")], "Duplicate field") == is_done
 
 
 def test_an_older_cluster_gets_an_index_without_the_default_score_field():
