@@ -16,8 +16,9 @@ STEP_WORK = 200
 """A loop yields after about this much."""
 MAX_WORK = 2_000_000
 """The limit for a search that cannot be interrupted."""
-SHORT_WORK = 2000
-"""A search that could not be repeated after the loss of a snapshot first tries to finish within this."""
+SHORT_WORK = 2048
+"""A search that could not be repeated after the loss of a snapshot first tries to finish within this. No TIMEOUT
+gives this number, so a shard recognizes such an attempt."""
 NO_LIMIT = 1 << 62
 TOO_MUCH_WORK = "ERR the query exceeds its TIMEOUT or the work limit: make it more selective, or ask for fewer results"
 

@@ -82,6 +82,8 @@ class Binding:
         """Raises CommandError."""
         self._schema, self.search, self.work = schema, search, Work()
         self._fields = {each.name: each for each in schema.fields}
+        self.searched_names = {*(search.fields or self._fields)}
+        """INFIELDS, or all fields."""
         self.stopwords = () if search.keeps_stopwords else schema.stopword_set()
         self._weight = 1.0
         """The product of the weights around the current node."""
@@ -111,8 +113,7 @@ class Binding:
         return BoundNearest(field, distances, distance_name(field.name, attributes, self.search.parameters), ef)
 
     def _searched(self, fields: list[Field]) -> list[Field]:
-        names = self.search.fields or self._fields
-        return [each for each in fields if each.name in names and "NOINDEX" not in each.flags]
+        return [each for each in fields if each.name in self.searched_names and "NOINDEX" not in each.flags]
 
     def _bind(self, node: Node, scope: Sequence[Field], slop: Slop = NO_SLOP) -> Matcher | None:
         """None stands for stopwords, which are left out."""

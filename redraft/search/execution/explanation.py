@@ -14,7 +14,7 @@ from redraft.search.messages import Search
 from redraft.search.numbers import maybe_number
 from redraft.search.query import Node, Pattern, Phrase, Word
 from redraft.search.query_syntax import affix_of, distance_name
-from redraft.search.schema import GEO, NUMERIC, TAG, VECTOR, Field, Schema
+from redraft.search.schema import GEO, NUMERIC, TAG, TEXT, VECTOR, Field, Schema
 from redraft.search.unicode import lowered
 from redraft.search.words import stem_of, unescaped_in_query
 from redraft.search.work import Steps
@@ -44,7 +44,7 @@ def explanation(schema: Schema, search: Search, max_bytes: int) -> Steps[list[by
     """The lines for a query. Raises CommandError for one that a search would refuse."""
     binding, lines = Binding(schema, search), []
     yield binding.work.done
-    for line in (yield from _Explainer(schema, binding).root()).lines():
+    for line in (yield from _Explainer(schema, binding, max_bytes).root()).lines():
         if (max_bytes := max_bytes - len(line)) < 0:
             raise CommandError(TOO_LARGE)
         lines.append(line)
@@ -56,18 +56,23 @@ def _label(scope: list[Field] | None) -> bytes:
     return b"" if scope is None else b"@%b:" % (b"|".join([each.name for each in scope]) or b"NULL")
 
 
-def _word(label: bytes, word: bytes) -> _Item:
-    return _Item(label + (word or b'""'), is_word=True)
-
-
 class _Explainer:
-    def __init__(self, schema: Schema, binding: Binding) -> None:
+    def __init__(self, schema: Schema, binding: Binding, max_bytes: int) -> None:
         self._schema, self._binding, self._search = schema, binding, binding.search
+        self._free_bytes = max_bytes
+
+    def _word(self, label: bytes, word: bytes) -> _Item:
+        """Raises CommandError early, because each word of a long phrase repeats the label."""
+        self._free_bytes -= len(label) + len(word)
+        if self._free_bytes < 0:
+            raise CommandError(TOO_LARGE)
+        return _Item(label + (word or b'""'), is_word=True)
 
     def root(self) -> Steps[_Item]:
         search, parsed = self._search, self._binding.parsed
         node = query.AllOf([parsed.filter, *[query.Range(*each) for each in search.ranges]])
-        item = (yield from self._item(query.Scoped(search.fields, node) if search.fields else node, None)) or _EMPTY
+        scope = [each for each in self._schema.text_fields() if each.name in self._binding.searched_names]
+        item = (yield from self._item(node, scope if search.fields else None)) or _EMPTY
         if (nearest := parsed.nearest) is None:
             return item
         name = distance_name(nearest.field, nearest.attributes, search.parameters)
@@ -83,8 +88,11 @@ class _Explainer:
         match node:
             case query.Scoped(names, child):
                 fields = self._schema.text_fields() if scope is None or self._search.dialect > 1 else scope
-                names = [each for each in names if each in (self._search.fields or names)]
-                return (yield from self._item(child, [each for each in fields if each.name in names]))
+                try:
+                    named = {self._binding.field(each, TEXT).name for each in {*names}} & self._binding.searched_names
+                except NoFieldError:  # the binding has not checked its child
+                    return _EMPTY
+                return (yield from self._item(child, [each for each in fields if each.name in named]))
             case query.Attributed(child, attributes):
                 is_range = isinstance(child, query.Range)
                 item = self._leaf(child, scope, attributes) if is_range else (yield from self._item(child, scope))
@@ -110,7 +118,7 @@ class _Explainer:
                 case Word() | Pattern():
                     return self._text(node, scope)
                 case Phrase(b""):
-                    return _word(label, b"")
+                    return self._word(label, b"")
                 case Phrase(text):
                     items = [self._phrase(label, each) for each in self._binding.readings(text)]
                     return _Item(label + b"UNION ", items) if len(items) > 1 else items[0] if items else None
@@ -125,7 +133,7 @@ class _Explainer:
         return _EVERYTHING
 
     def _phrase(self, label: bytes, words: list[bytes]) -> _Item:
-        items = [_word(label, each) for each in words]
+        items = [self._word(label, each) for each in words]
         return _Item(label + b"EXACT ", items) if len(items) > (self._search.dialect == 1) else items[0]
 
     def _attributed(self, item: _Item, attributes: dict[bytes, bytes]) -> _Item:
@@ -146,12 +154,12 @@ class _Explainer:
 
     def _tag(self, node: Word | Phrase | Pattern) -> _Item:
         if isinstance(node, Phrase):
-            return _word(b"", unescaped_in_query(node.text))
+            return self._word(b"", unescaped_in_query(node.text))
         if pattern := self._maybe_pattern(node, bytes):
             return _Item(pattern)
         parameters = self._search.parameters
         words = [
-            _word(b"", parameters.get(each[1:], each) if each.startswith(b"$") else each)
+            self._word(b"", parameters.get(each[1:], each) if each.startswith(b"$") else each)
             for each in _TAG_WORDS(node.text)
         ]
         return words[0] if len(words) == 1 else _Item(b"INTERSECT ", words)
@@ -171,10 +179,10 @@ class _Explainer:
             or not word
             or (self._search.dialect > 1 and maybe_number(word) is not None)
         ):
-            return _word(label, word)
+            return self._word(label, word)
         stem = stem_of(word, self._search.language or self._schema.language)
-        variants = [_word(_label(stemmed), each + b"(expanded)") for each in (b"+" + stem, stem) if each != word]
-        return _Item(label + b"UNION ", [_word(label, word), *variants])
+        variants = [self._word(_label(stemmed), each + b"(expanded)") for each in (b"+" + stem, stem) if each != word]
+        return _Item(label + b"UNION ", [self._word(label, word), *variants])
 
     def _range(self, node: query.Range, attributes: dict[bytes, bytes]) -> bytes:
         (name, words), value, number = node, self._binding.value, self._binding.number

@@ -85,7 +85,7 @@ class Execution:
 
     def answer(self, request: Request) -> Steps[Answer]:
         """Raises CommandError, ColdReadError."""
-        is_short = request.max_work <= SHORT_WORK and not self._streams
+        is_short = request.max_work == SHORT_WORK
         yield from limited(self._snapshot.prepare(), 2 * SHORT_WORK if is_short else NO_LIMIT)
         return (yield from limited(self._answer(request), request.max_work))
 

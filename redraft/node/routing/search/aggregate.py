@@ -9,7 +9,7 @@ from redraft.commands import errors
 from redraft.commands.command import Reply
 from redraft.commands.grammar import Found, Grammar, Option, bounded
 from redraft.errors import CommandError
-from redraft.node.routing.search.arguments import QUERY_OPTIONS, listed, parse_options, renamed, search_of
+from redraft.node.routing.search.arguments import QUERY_OPTIONS, listed, max_work, parse_options, renamed, search_of
 from redraft.node.routing.search.matches import find_matches, plan_of, rank_request
 from redraft.node.routing.search.reading import Reading, read
 from redraft.node.routing.search.results import Results, attributes
@@ -156,7 +156,7 @@ class _Aggregation:
         total, pipeline = yield from self._start(reading, is_last=not is_filtered)
         cursor = Cursor(
             reading.definition.own_name(reading.index), reading.session.user, reading.search, pipeline.take, total,
-            count, idle_ms, reading.max_work, aliases=reading.definition.aliases,
+            count, idle_ms, max_work(self._options), aliases=reading.definition.aliases,
         )  # fmt: skip
         yield from cursor.read_ahead((COUNTED_ROWS if is_filtered else 1) if reading.streams else NO_LIMIT)
         if pipeline.counted is not None:

@@ -145,9 +145,9 @@ def read(shards: Shards, plan: Plan, steps_of: Callable[[Reading], Steps[Reply]]
     continuing = shards.calls.continuing
     if continuing is Continuing.NEVER or shards.level < SEARCH_SNAPSHOTS:
         return at_once(min(plan.max_work, MAX_WORK))
-    if continuing is Continuing.ONCE:
+    if continuing is Continuing.ONCE and plan.max_work > SHORT_WORK:
         try:
-            return at_once(min(plan.max_work, SHORT_WORK))
+            return at_once(SHORT_WORK)
         except CommandError as error:
             if error.text != TOO_MUCH_WORK:
                 raise

@@ -256,3 +256,18 @@ def test_a_transaction_leaves_the_sealing_of_a_large_draft_to_the_background(cli
     client.pipeline("MULTI", "SET k v", "FT.SEARCH i w7 NOCONTENT")
     assert client("EXEC") == [b"OK", [1, b"7"]]
     assert client.world.node.searches.tasks.work > 0
+
+
+@pytest.mark.parametrize("timeout_ms", [1, 2])
+def test_sealing_does_not_count_toward_the_timeout_of_a_script_s_search(client, timeout_ms):
+    client("FT.CREATE i SCHEMA t TEXT")
+    client("HSET", "k", "t", " ".join(f"w{n}" for n in range(18_000)))
+    search = "FT.SEARCH", "i", "w7", "NOCONTENT", "TIMEOUT", timeout_ms
+    assert client("EVAL", "return redis.call(unpack(ARGV))", 0, *search) == [1, b"k"]
+
+
+def test_a_cursor_from_a_short_search_in_a_transaction_can_have_long_pages(client):
+    client.pipeline("FT.CREATE i SCHEMA n NUMERIC", *[f"HSET {n} n {n}" for n in range(500)])
+    client.pipeline("MULTI", "SET k v", "FT.AGGREGATE i * LOAD 1 @n WITHCURSOR COUNT 1")
+    page, cursor = client("FT.CURSOR", "READ", "i", client("EXEC")[1][1], "COUNT", 1000)
+    assert (len(page), cursor) == (500, 0)

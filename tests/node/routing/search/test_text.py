@@ -5,12 +5,18 @@ from __future__ import annotations
 import math
 import re
 import shlex
+import tracemalloc
 from itertools import product
 from random import Random
 
 import pytest
 
+from redraft.errors import CommandError
 from redraft.levels import SEARCH_SNAPSHOTS
+from redraft.search.execution.explanation import explanation
+from redraft.search.messages import Search
+from redraft.search.schema import TEXT, Field, Schema
+from redraft.search.work import finish
 from support.search import Both, Caller, search_fleet
 from support.search_samples import small_sizes
 from support.world import World
@@ -179,6 +185,33 @@ def test_explanations(call, query, text):
     assert reply.decode().split() == text.split()
     assert call(("FT.EXPLAINCLI", *argv[1:])) == reply.split(b"\n")
     assert call("MULTI", argv, "EXEC") == [reply] == [call(("EVAL", "return redis.call(unpack(ARGV))", 0, *argv))]
+
+
+@pytest.mark.parametrize("query", ["@x:(@size:[])", "@g:(@size:[1 2])", "@t|x:green"])
+def test_the_scope_of_no_text_field_is_explained_as_matching_nothing(call, query):
+    assert call(("FT.SEARCH", "shop", query)) == [0]
+    assert call(("FT.EXPLAIN", "shop", query)) == b"<empty>\n"
+
+
+def test_an_explanation_stops_at_the_reply_limit_before_it_builds_its_lines():
+    field = Field(name := b"f" * 20_000, name, TEXT, (), b"", 1.0, None)
+    search = Search(b'@%b:"%b"' % (name, b"x " * 2000), 2, {})
+    next(steps := explanation(Schema(False, (field,), "english", 1.0, None), search, 1 << 20))
+    tracemalloc.start()
+    try:
+        with pytest.raises(CommandError):
+            finish(steps)
+        assert tracemalloc.get_traced_memory()[1] < 4 << 20
+    finally:
+        tracemalloc.stop()
+
+
+def test_infields_is_not_searched_again_for_each_field_of_a_query():
+    class Names(list):
+        __contains__ = None
+
+    schema = Schema(False, (Field(b"t", b"t", TEXT, (), b"", 1.0, None),), "english", 1.0, None)
+    assert finish(explanation(schema, Search(b"@t:7", 2, {}, fields=Names([b"x", b"t"])), 100)) == [b"@t:7"]
 
 
 def test_aggregations_at_their_edges(call):
