@@ -66,6 +66,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 32    | The consumer groups of a stream may be stored in pages     | values.paged.groups                |
 | 33    | The metadata has settings, and `replicas` can change       | cluster.shared_settings            |
 | 34    | Searches run on snapshots; new HNSW fields are approximate | node.searches                      |
+| 35    | The outgoing stream, and standby clusters                  | node.replication                   |
 """
 
 FIRST = 1
@@ -126,7 +127,8 @@ EXPIRY_BY_POSITION = 32
 PAGED_GROUPS = 32
 CLUSTER_SETTINGS = 33
 SEARCH_SNAPSHOTS = 34
-NEWEST = 34
+OUTGOING_STREAM = 35
+NEWEST = 35
 """The highest level this version supports."""
 
 KEEPS_REDIS_7 = 1 << 16

@@ -23,6 +23,7 @@ from redraft.commands import (
     lists,
     objects,
     placeholders,
+    replication,
     script_state,
     search_indexes,
     sets,

@@ -28,6 +28,7 @@ from redraft.errors import CommandError
 from redraft.keyspace.database import Database
 from redraft.keyspace.key_cursors import KeyCursors
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.replication import ReplicationState
 from redraft.keyspace.waiters import Waiter
 from redraft.levels import KEEPS_REDIS_7, NEWEST, REDIS_8_FORMATS, SHARED_WAITS
 from redraft.redis_version import NEWEST_REDIS, RedisVersion
@@ -61,6 +62,7 @@ class Context:
         "keyspace",
         "level",
         "now_ms",
+        "on_replication_changed",
         "redis_version",
         "replies",
         "scripts",
@@ -118,6 +120,12 @@ class Context:
         """Lets the current command emit keyspace events beyond its declared ones. None if events are not needed."""
         self.served: list[tuple[int, Any]] = []
         """(token, reply) for each unblocked command, for the node to deliver."""
+        self.on_replication_changed: Callable[[], None] = lambda: None
+
+    def set_replication(self, state: ReplicationState) -> None:
+        """Replace the shard's replication state."""
+        self.keyspace.library.replication = state
+        self.on_replication_changed()
 
     def begin(self, now_ms: int, seed: int, level: int = NEWEST) -> None:
         """Set the time, random seed and feature level for the next log entry or read."""

@@ -33,7 +33,7 @@ from redraft.keyspace.bulk import CONTINUATION_SUFFIX, IDEMPOTENCY_DB
 from redraft.keyspace.cache.value_cache import ValueCache
 from redraft.keyspace.database import Database
 from redraft.keyspace.expiry_index import NEVER_MS
-from redraft.keyspace.ownership import ALL_SLOTS, Ownership
+from redraft.keyspace.ownership import ALL_SLOTS, Ownership, has_slots
 from redraft.keyspace.usage import decode_history
 from redraft.levels import BULK_MIGRATION, CHECKPOINTS, MOVES, OWNER_EXPIRY, SLOT_RECOVERY, TRANSACTIONS, USAGE_HISTORY
 from redraft.resp.reply import OK, Status
@@ -237,6 +237,7 @@ def own(context: Context, argv: list[bytes]) -> Reply:
     context.keyspace.library.merge(sources := library.decode(argv[6]))
     if not _require_ownership(context).slots:  # it has missed the changes to the indexes
         context.keyspace.define_indexes(sources.indexes)
+        context.set_replication(sources.replication)
     context.keyspace.ownership = _require_ownership(context).own(parse.positive(argv[2]))
     return OK
 
@@ -350,8 +351,7 @@ def clear(context: Context, argv: list[bytes]) -> Reply:
     summary="Delete the scripts and functions if the shard has no slots, since it then misses their changes",
 )  # fmt: skip
 def clear_library(context: Context, argv: list[bytes]) -> Reply:
-    ownership = _require_ownership(context)
-    if not ownership.slots and all(each.is_transferred for each in ownership.leaving.values()):
+    if not has_slots(_require_ownership(context)):
         context.keyspace.library.clear()
     return OK
 

@@ -142,8 +142,6 @@ IGNORED_OPTIONS = (
         _row("repl-disable-tcp-nodelay", _YES_NO, "no"),
         _row("repl-backlog-size", _SIZE, "1mb"),
         _row("repl-backlog-ttl", _LONG, "3600"),
-        _row("masterauth", Secret(), ""),
-        _row("masteruser", _TEXT, ""),
         _row("propagation-error-behavior", Enum(("ignore", "panic", "panic-on-replicas")), "ignore"),
         *_newer(_YES_NO, {
             "dual-channel-replication-enabled": "no", "repl-mptcp": "no", "import-mode": "no",

@@ -86,6 +86,7 @@ LOG = "Logging"
 DURABILITY = "Durability"
 IMAGE = "Storage"
 ARCHIVE = "Archive"
+REPLICATION = "Replicas and standbys"
 RAFT = "Raft and reads"
 MEMORY = "Memory and eviction"
 EXPIRY = "Expiry and background work"
@@ -114,6 +115,7 @@ SECTIONS = {
         "that point can then be compacted."
     ),
     ARCHIVE: "Continuous backup, for point-in-time recovery to any second (redraft restore --at).",
+    REPLICATION: "Live copies in Redis or in another cluster (redraft standby).",
     RAFT: "Cluster membership, sharding, Raft timing and read consistency.",
     MEMORY: "Memory and disk limits, and the eviction policy.",
     EXPIRY: "Removal of expired keys and other periodic tasks.",
@@ -293,6 +295,10 @@ _EFFECTIVE = (
     _row(ARCHIVE, "archive-keep", _COUNT, "0",
          "Number of archived backups to keep; 0 keeps all. Older backups and their logs are deleted."),
 
+    _row(REPLICATION, "masteruser", _TEXT, "",
+         "The user as which a standby logs in to its source; empty means the default user. Set it on all nodes of "
+         "both clusters, since a switchover reverses the direction."),
+    _row(REPLICATION, "masterauth", Secret(), "", "The password of masteruser; empty means that none is sent."),
     _row(RAFT, "node-id", Int(0, LONG_MAX), "0",
          "This node's ID, for its first start with initial-cluster. 0 uses the ID in the data directory, or else "
          "the initial-cluster entry with this node's port.",

@@ -170,6 +170,8 @@ class Settings:
     redis_version: str
     keep_reply_formats: bool
     rename_command: tuple[tuple[str, str], ...]
+    masterauth: bytes
+    masteruser: str
     requirepass: bytes
     scan_order: str
     sentinel_master_name: str

@@ -1,4 +1,4 @@
-"""The replicated sources of scripts and functions, and the definitions of search indexes.
+"""What all shards with slots have: scripts, functions, the definitions of search indexes and the replication state.
 
 Clients call a script by its SHA-1 once a server has seen it. Any replica may become the leader, so the sources are part
 of the shard's state. Scripts are a cache: the oldest are evicted, and clients resend them after NOSCRIPT. Those from
@@ -17,6 +17,7 @@ from collections.abc import Mapping
 import msgspec
 
 from redraft.keyspace.indexes import Definition
+from redraft.keyspace.replication import INITIAL, ReplicationState
 
 MAX_SCRIPT_BYTES = 4 * 1024 * 1024
 """The limit for all sources of one cache. Each flush writes all scripts of its shard."""
@@ -56,6 +57,7 @@ class LibrarySnapshot(msgspec.Struct, frozen=True, array_like=True):
     functions: dict[str, bytes] = {}
     pinned: dict[str, bytes] = {}
     indexes: dict[bytes, Definition] = {}
+    replication: ReplicationState = INITIAL
 
 
 EMPTY = LibrarySnapshot()
@@ -66,7 +68,17 @@ decode = msgspec.msgpack.Decoder(LibrarySnapshot).decode
 class Library:
     """The scripts and function libraries of one shard."""
 
-    __slots__ = ("_base", "_cache", "_overlay", "_pinned", "flushes", "functions", "indexes", "scripts_version")
+    __slots__ = (
+        "_base",
+        "_cache",
+        "_overlay",
+        "_pinned",
+        "flushes",
+        "functions",
+        "indexes",
+        "replication",
+        "scripts_version",
+    )
 
     def __init__(self, snapshot: LibrarySnapshot = EMPTY) -> None:
         self._cache = ScriptCache(snapshot.scripts)
@@ -82,6 +94,7 @@ class Library:
         """The code of each function library, by name. Every change replaces the dict."""
         self.indexes = snapshot.indexes
         """By name. Only `Keyspace.define_indexes` replaces the dict."""
+        self.replication = snapshot.replication
 
     @property
     def scripts(self) -> Mapping[str, bytes]:
@@ -103,17 +116,18 @@ class Library:
         The same view is returned until either of them changes."""
         overlay = self._overlay
         if overlay and overlay.scripts_version is self.scripts_version and overlay.functions is self.functions:
-            overlay.indexes = self.indexes
+            overlay.indexes, overlay.replication = self.indexes, self.replication
             return overlay
         overlay = self._overlay = Library()
         overlay._base, overlay.scripts_version = (self._cache.sources, self._pinned.sources), self.scripts_version
         overlay.flushes, overlay.functions, overlay.indexes = self.flushes, self.functions, self.indexes
+        overlay.replication = self.replication
         return overlay
 
     def snapshot(self) -> LibrarySnapshot:
         """An immutable copy of a library that is not an overlay, in O(number of scripts)."""
         scripts, pinned = dict(self._cache.sources), dict(self._pinned.sources)
-        return LibrarySnapshot(scripts, self.flushes, self.functions, pinned, self.indexes)
+        return LibrarySnapshot(scripts, self.flushes, self.functions, pinned, self.indexes, self.replication)
 
     def add_script(self, source: bytes) -> None:
         """Add a script, evicting the oldest ones if necessary."""

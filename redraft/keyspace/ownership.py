@@ -205,5 +205,14 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         assert all(slots.isdisjoint(in_ranges(each.slots)) for each in self.coming.values() if not each.is_owned)
 
 
+def has_slots(ownership: Ownership | None) -> bool:
+    """Whether a shard owns slots, or may have to take some back."""
+    return (
+        ownership is None
+        or bool(ownership.slots)
+        or not all(each.is_transferred for each in ownership.leaving.values())
+    )
+
+
 def _without(moves: dict[int, Any], move: int) -> dict[int, Any]:
     return {number: each for number, each in moves.items() if number != move}

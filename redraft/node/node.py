@@ -49,6 +49,7 @@ from redraft.node.placement.migration.manager import MigrationManager
 from redraft.node.placement.migration.payload_elision import PayloadElision
 from redraft.node.placement.migration.slot_recovery import SlotRecovery
 from redraft.node.placement.reconciler import Reconciler
+from redraft.node.replication.service import ReplicationService
 from redraft.node.routing.components import RoutingComponents
 from redraft.node.routing.spanning_watches import close_sub_watchers
 from redraft.node.sentinel.discovery import SentinelDiscovery
@@ -193,6 +194,7 @@ class Node(TickLoop):
         self.busy_input = BusyInput(self)
         self.receive = self.input.receive
         self.user_service = UserService(self)
+        self.replication = ReplicationService(self, self.transactions, self.user_service)
         self.startup_gate = StartupGate(self, self.receive)
         self.routing.enabled.subscribe(self.input.route_through)
         if len(self.shards) > 1:
@@ -225,7 +227,7 @@ class Node(TickLoop):
         self.clients.slices.chunk_ready.subscribe(self.input.parse)
         self.link_opened.subscribe(self.sentinel.on_link_opened)
         self.shutdown.finished.subscribe(self.tracking.barrier.stop)
-        self.shard_added.subscribe(self.tracking.add_shard)
+        self.shard_added.subscribe(self.tracking.add_shard, self.replication.add_shard)
         self.registry.resumed.subscribe(self.input.resume)
         self.registry.unwatching.subscribe(self.unwatch)
         self.registry.session_closed.subscribe(

@@ -35,6 +35,7 @@ from redraft.commands.traits import NAMES_WAITER
 from redraft.errors import CommandError, StorageError
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.replication import Effects
 from redraft.keyspace.waiters import Waiter
 from redraft.levels import SHARED_WAITS
 from redraft.resp.budget import TOO_LARGE, TOO_LARGE_AFTER_WRITE, ReplyBudget, reply_bytes
@@ -80,6 +81,7 @@ class Executor:
         "has_grown",
         "key_recorder",
         "keyspace",
+        "on_replication_changed",
         "on_slow",
         "peak_bytes",
         "read_clock",
@@ -133,6 +135,16 @@ class Executor:
         """The shard's keyspace hits and misses."""
         self.slots: SlotStats | None = None
         """Per-slot statistics; None if disabled."""
+        self.on_replication_changed: Callable[[], None] = lambda: None
+        """Called when a committed entry or a new keyspace has replaced `Library.replication`."""
+        self.write_context.on_replication_changed = self._follow_replication
+
+    def _follow_replication(self) -> None:
+        self.on_replication_changed()
+
+    def take_effects(self) -> Effects | None:
+        """What the entries since the last call have changed, if the cluster is recording."""
+        return None
 
     def replace_keyspace(self, keyspace: Keyspace) -> None:
         """Switch to a keyspace reloaded from disk, keeping the current blocked commands."""
@@ -153,6 +165,7 @@ class Executor:
             self.event_emitter.follow(keyspace)
         if self.key_recorder is not None:
             self.key_recorder.follow(keyspace)
+        self._follow_replication()
 
     def record_keys(self, *, enabled: bool) -> None:
         """Start or stop recording changed keys in `key_recorder`."""

@@ -31,7 +31,7 @@ from redraft.values.pages.store import PAGE_PREFIX
 from sim.full_disks import DiskSpace
 from sim.log_store import SimGroupLog
 from sim.stored_values import records_of
-from support.index_files import FaultyIndexFiles
+from support.derived_files import FaultyDerivedFiles, MemoryDerivedFiles
 from support.memory_log import MemoryStorage
 from support.pages import check_pages
 
@@ -101,7 +101,8 @@ class Disk:
         """The logs as the process sees them."""
         self.durable = {group: MemoryStorage() for group in groups}
         self.images = {group: Image(group=group) for group in groups if group != METADATA_GROUP}
-        self.index_files: dict[GroupId, FaultyIndexFiles] = {}
+        self.index_files: dict[GroupId, FaultyDerivedFiles] = {}
+        self.effect_files: dict[GroupId, MemoryDerivedFiles] = {}
         """`copy` leaves them out, so that an old image meets newer files."""
         self._unsynced: list[Operation] = []
         self.fails = False
@@ -273,7 +274,8 @@ class SimShardStorage:
         self.missing_page: bytes | None = None
         """The image key of a page that this process does not find, although all checksums are right."""
         self.load_error = self.loaded_stamp = ""
-        self.index_files = disk.index_files.setdefault(group, FaultyIndexFiles(f"{disk.born_ns}/{group}"))
+        self.index_files = disk.index_files.setdefault(group, FaultyDerivedFiles(f"{disk.born_ns}/{group}"))
+        self.effect_files = disk.effect_files.setdefault(group, MemoryDerivedFiles())
         self._damage_stops_flushes = False
         self._damage_is_found = False
 

@@ -33,7 +33,7 @@ from redraft.shard.shard import AppliedPoint, FlushPoint
 from redraft.values import codec
 from redraft.values.paged import header
 from redraft.values.pages.store import PAGE_PREFIX, PageStore
-from support.index_files import MemoryIndexFiles
+from support.derived_files import MemoryDerivedFiles
 from support.memory_log import MemoryStorage
 from support.newer import commands_of
 from support.processes import NOTHING, ReplyError, as_bytes
@@ -72,7 +72,7 @@ class DictStorage:
         self.records: dict[bytes, bytes] = {}
         self.point: FlushPoint | None = None
         self.load_error = self.loaded_stamp = ""
-        self.index_files = MemoryIndexFiles()
+        self.index_files, self.effect_files = MemoryDerivedFiles(), MemoryDerivedFiles()
         self.prepared: tuple[dict[bytes, bytes], FlushPoint | None] = ({}, None)
         self.log = log
 

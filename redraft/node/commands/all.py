@@ -37,6 +37,7 @@ from redraft.node.commands import (
     sentinel,
     server,
     slowlog_latency,
+    standby,
     sync,
     transactions,
     wait,

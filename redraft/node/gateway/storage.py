@@ -19,7 +19,7 @@ def _refuse(*args: object, **kwargs: object) -> NoReturn:
     raise StorageError("a gateway stores no data")
 
 
-class _NoIndexFiles:
+class _NoDerivedFiles:
     def names(self) -> list[str]:
         return []
 
@@ -30,7 +30,7 @@ class NoImage:
     """The `ShardStorage` of a shard that never gets a replica."""
 
     load_error = loaded_stamp = ""
-    index_files = _NoIndexFiles()
+    index_files = effect_files = _NoDerivedFiles()
 
     def shared_files(self) -> set[tuple[int, int]]:
         """There are no files."""

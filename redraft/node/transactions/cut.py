@@ -7,7 +7,7 @@ Only leaders and the coordinator's own replicas are certain to learn the index b
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from redraft.commands.command import Command
@@ -21,7 +21,7 @@ from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.operation import Operation
 from redraft.node.transport.transaction_messages import Capture, Granted
 
-_ANY_READ = [b"DBSIZE"]
+ANY_READ = [b"DBSIZE"]
 """Makes a leader confirm that it still held the lock after all others were granted."""
 
 
@@ -30,6 +30,10 @@ class Cut(NamedTuple):
 
     time_ms: int
     indexes: dict[GroupId, Index]
+    slots: int = 0
+    """How many of them have an owner."""
+    replies: Sequence[bytes] = ()
+    """Each shard's encoded reply to the read."""
 
 
 class CutOperation(Operation):
@@ -42,13 +46,14 @@ class CutOperation(Operation):
         messenger: Messenger,
         token: bytes,
         on_done: Callable[[Cut | CommandError], None],
+        read: list[bytes],
     ) -> None:
         super().__init__(session)
         self.is_read_only = self.needs_locks = self.has_priority = True
         self.keys = whole_shard(is_shared=True)
         self._node = node
         self._messenger = messenger
-        self._token = token
+        self._token, self._read = token, read
         self._on_done = on_done
         self._cut = Cut(0, {})
         self._refusal = ""
@@ -56,11 +61,12 @@ class CutOperation(Operation):
     def plan(self, slot_map: SlotMap) -> None:
         shards = {*range(len(slot_map.ranges())), *slot_map.all_shards()}  # a backup needs those without slots too
         self.targets = [] if self._refusal else sorted(shards)
-        self.shards, self.commands = {*self.targets}, [_ANY_READ] * len(self.targets)
+        self.shards, self.commands = {*self.targets}, [self._read] * len(self.targets)
 
     def on_locked(self, grants: Mapping[int, Granted]) -> None:
         own = [grants[shard] for shard in self.targets]
-        self._cut = Cut(max((each.time_ms for each in own), default=0), {each.group: each.index for each in own})
+        slots = sum([last + 1 - first for each in own for first, last in each.slots])
+        self._cut = Cut(max((each.time_ms for each in own), default=0), {each.group: each.index for each in own}, slots)
         for shard in self.targets if self._token else ():
             capture = Capture(grants[shard].group, self._token, grants[shard].index)
             self._messenger.send(self._node, capture)
@@ -74,7 +80,7 @@ class CutOperation(Operation):
             self._refusal = errors[min(errors)]
 
     def complete(self, replies: list[bytes]) -> None:
-        self._on_done(CommandError(self._refusal) if self._refusal else self._cut)
+        self._on_done(CommandError(self._refusal) if self._refusal else self._cut._replace(replies=replies))
 
     def fail(self, text: str) -> None:
         self._on_done(CommandError(text))

@@ -19,7 +19,7 @@ from redraft.node.transactions.blocking.notifier import Notifier
 from redraft.node.transactions.blocking.waits import CrossShardWaits
 from redraft.node.transactions.commit.coordinator import Coordinator
 from redraft.node.transactions.commit.environment import Environment, Tickets
-from redraft.node.transactions.cut import Cut, CutOperation
+from redraft.node.transactions.cut import ANY_READ, Cut, CutOperation
 from redraft.node.transactions.messenger import LocalSubmits, Messenger
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.participant.one_phase import commit_in_one_phase
@@ -131,9 +131,15 @@ class TransactionService:
         self._schedule()
         self._node.undispatched_writes = self._node.undispatched_writes or SOME_WRITES
 
-    def cut(self, session: Session, token: bytes, on_done: Callable[[Cut | CommandError], None]) -> None:
+    def cut(
+        self,
+        session: Session,
+        token: bytes,
+        on_done: Callable[[Cut | CommandError], None],
+        read: list[bytes] = ANY_READ,
+    ) -> None:
         """Find the log index of every shard at one instant."""
-        self.submit(CutOperation(session, self._node.id, self._messenger, token, on_done))
+        self.submit(CutOperation(session, self._node.id, self._messenger, token, on_done, read))
 
     def receive(self, sender: NodeId, messages: list[TransactionMessage]) -> None:
         """Queue a peer's messages."""

@@ -31,20 +31,20 @@ class UserService:
         """Raises UserError if the configuration declares an invalid user."""
         self._node = node
         self.store = AccessStore()
-        self._definitions = definitions = UserDefinitions(node.settings, TABLE, node.config.users, self.store)
+        self.definitions = definitions = UserDefinitions(node.settings, TABLE, node.config.users, self.store)
         self.guard = PeerGuard(node)
         self.logins = NodeLogins(node)
         self._revocation = Revocation(node, self.logins)
         self.replica = UserReplica(node, definitions)
-        self._editor = UserEditor(node, definitions, self.replica)
-        self.requests = UserRequests(node, self.replica, self._editor, self.guard)
-        self.sync = FileSync(node, self.store, definitions, self.replica, self._editor, self.guard)
+        self.editor = UserEditor(node, definitions, self.replica)
+        self.requests = UserRequests(node, self.replica, self.editor, self.guard)
+        self.sync = FileSync(node, self.store, definitions, self.replica, self.editor, self.guard)
         self.writer = FileWriter(node, definitions, self.replica, self.sync)
         self.passwords = PeerPasswords(node, self.store, definitions, self.replica)
         self.replica.installed.subscribe(self.passwords.on_installed)
         node.settings.on_change("requirepass", self.replica.install)
         node.network.proposals.applied.subscribe(
-            self.replica.on_applied, self._editor.on_applied, self.sync.step, self.passwords.step
+            self.replica.on_applied, self.editor.on_applied, self.sync.step, self.passwords.step
         )
         node.link_opened.subscribe(self.replica.on_link_opened, self.passwords.on_link_opened)
         node.registry.session_closed.subscribe(self.logins.forget)
@@ -70,7 +70,7 @@ class UserService:
         """Return the edit that completes CONFIG SET requirepass; None if the default user follows the setting."""
         if not self._node.settings.requirepass:
             self.passwords.on_requirepass_cleared()
-        default = self._definitions.explicit(self.replica.records()).get(DEFAULT_USER)
+        default = self.definitions.explicit(self.replica.records()).get(DEFAULT_USER)
         if default is None or default.nopass:
             return None
         password = self._node.settings.requirepass

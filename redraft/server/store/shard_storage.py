@@ -42,10 +42,10 @@ from redraft.server.system.gc_control import gc_suspended
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from redraft.storage import image as images
 from redraft.storage.checkpoint_writer import CheckpointWriter
+from redraft.storage.derived_files import DiskDerivedFiles
 from redraft.storage.directory import DataDirectory, NodeIdentity, make_directory, sync_directory, write_file
 from redraft.storage.image import Image
 from redraft.storage.image_records import DISCARDED
-from redraft.storage.index_files import DiskIndexFiles
 from redraft.storage.log_store import LogStore
 from redraft.storage.loss_journal import append_losses, read_losses
 from redraft.storage.markers import (
@@ -73,7 +73,8 @@ class DiskShardStorage:
         self._store = store
         self._group = group
         self.load_error = self.loaded_stamp = ""
-        self.index_files = DiskIndexFiles(image.path.with_name("indexes"), image.disk)
+        self.index_files = DiskDerivedFiles(image.path.with_name("indexes"), image.disk)
+        self.effect_files = DiskDerivedFiles(image.path.with_name("effects"), image.disk)
         self._prepared: _Prepared | None = None
         self._replacing = SharedLock()
         """Shared while the image is read or checkpointed, and exclusive while it is replaced."""

@@ -16,7 +16,7 @@ from redraft.node.lifecycle import flush_at_stop
 from redraft.node.status.readiness import indexing_problem, why_not_ready
 from redraft.search.index import encoding
 from redraft.search.index.contents import Index
-from redraft.storage.index_files import DiskIndexFiles
+from redraft.storage.derived_files import DiskDerivedFiles
 from redraft.storage.space.disk import Disk
 from support.search import CATALOG, Caller, search_fleet
 from support.search_samples import INDEXES, any_query, any_write, pages_of, small_sizes
@@ -150,7 +150,7 @@ def test_a_failed_save_leaves_the_flush_alone_and_is_repeated(world, caplog):
 
 
 def test_files_are_written_in_small_pieces_and_only_to_spare_space(tmp_path):
-    files = DiskIndexFiles(tmp_path / "indexes", disk := Disk(tmp_path))
+    files = DiskDerivedFiles(tmp_path / "indexes", disk := Disk(tmp_path))
     value = numpy.arange(900_000).reshape(3, -1).T, [b"x" * 2000] * 3000
     assert max(map(len, encoding.encode(value))) < 1.2 * encoding.PIECE_BYTES
     files.write("a", encoding.encode(value))

@@ -193,6 +193,8 @@ class Flusher:
         """A corrupt image was rebuilt from local data."""
         self.new_stamp: Callable[[], str] = str
         """Called when a flush begins, for its `FlushPoint.stamp`."""
+        self.begun: Event[[]] = Event()
+        """A flush of the applied state has begun."""
         self.finished: Event[[]] = Event()
         """The last flush that began is durable."""
         self.installed: Event[[]] = Event()
@@ -508,6 +510,7 @@ class Flusher:
 
     def _begin_writing(self, point: FlushPoint) -> None:
         self._point, self.phase = structs.replace(point, stamp=self.new_stamp()), Phase.WRITING
+        self.begun.emit()
 
     def _maybe_checkpoint(self) -> ImageWriter | None:
         """Return a checkpoint-based writer if this shard was split from one with an intact image."""

@@ -31,8 +31,8 @@ class ImageDigest(NamedTuple):
     """The hash of all keys and records in key order, with their lengths, and of the image's metadata."""
 
 
-class IndexFiles(Protocol):
-    """The files of a shard's saved search indexes. Any thread may use them."""
+class DerivedFiles(Protocol):
+    """A directory of files on which no data depends. Any thread may use them."""
 
     def names(self) -> list[str]:
         """Those of all files."""
@@ -56,7 +56,10 @@ class ShardStorage(Protocol):
     """`FlushPoint.stamp` of the image at the last `load`."""
 
     @property
-    def index_files(self) -> IndexFiles: ...
+    def index_files(self) -> DerivedFiles: ...
+
+    @property
+    def effect_files(self) -> DerivedFiles: ...
 
     def load(self, *, cache_bytes: int) -> tuple[Keyspace, AppliedPoint]:
         """The keyspace in the image, with at most `cache_bytes` of resident values, and the point in the log that it

@@ -9,8 +9,8 @@ from random import Random
 FAULT_SHARE = 0.05
 
 
-class MemoryIndexFiles:
-    """Implements `node.replica.flush.storage.IndexFiles`."""
+class MemoryDerivedFiles:
+    """Implements `node.replica.flush.storage.DerivedFiles`."""
 
     def __init__(self) -> None:
         self.contents: dict[str, bytes] = {}
@@ -30,7 +30,7 @@ class MemoryIndexFiles:
         self.contents = {name: data for name, data in self.contents.items() if name in names}
 
 
-class FaultyIndexFiles(MemoryIndexFiles):
+class FaultyDerivedFiles(MemoryDerivedFiles):
     """Some writes fail, and some files are silently lost, truncated or changed."""
 
     def __init__(self, seed: str) -> None:

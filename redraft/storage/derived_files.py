@@ -1,4 +1,4 @@
-"""The directory of a shard's saved search indexes. Nothing depends on its files, so they take only spare space."""
+"""A shard's saved search indexes, or its recorded effects. No data depends on them, so they take only spare space."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ SPARE_FLOORS, SPARE_DIVISOR, MAX_SPARE_BYTES = 8, 16, 2 << 30
 which clients' writes wait."""
 
 
-class DiskIndexFiles:
-    """Implements `node.replica.flush.storage.IndexFiles`."""
+class DiskDerivedFiles:
+    """Implements `node.replica.flush.storage.DerivedFiles`."""
 
     def __init__(self, path: Path, disk: Disk) -> None:
         self.path, self._disk = path, disk

@@ -1,0 +1,116 @@
+"""A cluster's role in replication to other servers (docs/replication-protocol.md).
+
+Every shard with slots has the same `ReplicationState`. It changes only by a compare-and-set in one transaction on all
+shards (REDRAFT APPLY), and a migration brings it to a shard that gets its first slots.
+"""
+
+from __future__ import annotations
+
+import enum
+from typing import NamedTuple
+
+import msgspec
+
+ANY_TERM, WITHOUT_SLOTS = 0, -1
+
+
+class Point(NamedTuple):
+    """A place in a shard's log. With the term `WITHOUT_SLOTS`, it is the whole period in which the shard has no slots,
+    and `log_index` is its epoch then."""
+
+    log_index: int
+    term: int
+
+
+NEW_SHARD = Point(1, WITHOUT_SLOTS)
+
+
+class Position(msgspec.Struct, frozen=True, array_like=True):
+    """A place in a cluster's outgoing stream. It is valid at all of its nodes."""
+
+    cluster: str
+    points: dict[int, Point]
+    """By shard number. A missing shard is at `NEW_SHARD`."""
+    complete_ms: int
+    """All writes that were acknowledged before this time precede it, by the source's clocks."""
+    ahead: frozenset[tuple[int, int]] = frozenset()
+    """The shards and indexes of later COMMIT entries that precede it too."""
+    sealed: frozenset[int] = frozenset()
+    """The migrations whose slots have no owner."""
+    fence: int = 0
+    """The source's `fence`, if it is fenced here."""
+
+
+class Role(enum.IntEnum):
+    """Only a primary accepts its clients' writes, and expires or evicts keys."""
+
+    PRIMARY, FENCED, STANDBY = range(3)
+
+
+class Peer(msgspec.Struct, frozen=True, array_like=True):
+    """Another cluster."""
+
+    cluster: str
+    addresses: tuple[str, ...]
+    """Those that the operator named, as HOST:PORT or rediss://HOST:PORT."""
+    discovered: tuple[str, ...] = ()
+
+
+class ReplicationState(msgspec.Struct, frozen=True, array_like=True):
+    """See the module."""
+
+    version: int = 0
+    name: str = ""
+    """Random, since clusters that are created with the same addresses have the same id."""
+    role: Role = Role.PRIMARY
+    is_recording: bool = False
+    """Whether replicas record the effects of their entries."""
+    peer: Peer | None = None
+    """A standby's source. In the other roles, the standby to which a switchover is in progress."""
+    position: Position | None = None
+    """That of a standby's data in its source's stream. A forced promotion leaves it."""
+    needs_copy: bool = False
+    """Whether a standby cannot continue from there."""
+    staging: int = 0
+    """During a full copy, the number of the hidden database that receives the source's database 0."""
+    fence: int = 0
+    """Identifies the switchover for which it is fenced. If it is a standby, that switchover is committed."""
+    accepted: int = 0
+    """The source's fence up to which a standby has applied everything, while it waits for the outcome."""
+    timeout_ms: int = 0
+    """The limit for each phase of a switchover."""
+    failure: str = ""
+    """Why the last switchover was abandoned."""
+
+    @property
+    def active_fence(self) -> int:
+        return self.fence if self.role is Role.FENCED else 0
+
+
+INITIAL = ReplicationState()
+encode = msgspec.msgpack.Encoder(order="deterministic").encode
+decode_state = msgspec.msgpack.Decoder(ReplicationState).decode
+
+
+class Needs(enum.IntFlag):
+    """What a follower needs to apply some effects, beyond the commands of Redis 7.0."""
+
+    NOTHING = 0
+    TRANSLATION = 1
+    """They include REDRAFT commands, or others that must be converted or left out for Redis."""
+    FIELD_TTLS = 2
+    JSON = 4
+    FULL_COPY = 8
+    """No commands express them."""
+
+
+class Effects(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What one log entry changed, as RESP commands that depend on neither time nor chance."""
+
+    pieces: list[bytes]
+    """An odd number. Those at odd indexes are one FLUSHDB, FLUSHALL or SWAPDB each, and the others are the changes to
+    keys around them. A piece that uses a database begins with SELECT."""
+    library: bytes = b""
+    """The changes to functions and index definitions, which apply last. All shards of a transaction have the same."""
+    needs: int = 0
+    """`Needs`."""

@@ -1,0 +1,157 @@
+"""Reads and changes the cluster's `ReplicationState`, as a linearizable register with compare-and-set."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from operator import attrgetter
+from types import NoneType
+from typing import Any, NamedTuple
+
+from msgspec import structs
+
+from redraft.commands.command import Command
+from redraft.commands.replication import ANY_VERSION, OUTDATED, READ_STATE, apply_call, decode_report
+from redraft.errors import CommandError
+from redraft.ids import SLOT_COUNT, NodeId
+from redraft.keyspace.key_set import whole_shard
+from redraft.keyspace.replication import ANY_TERM, WITHOUT_SLOTS, Point, Position, ReplicationState, Role
+from redraft.levels import OUTGOING_STREAM
+from redraft.node.base.slot_map import SlotMap
+from redraft.node.replication.coroutines import Future, sleep
+from redraft.node.replication.status import Status
+from redraft.node.services import NodeServices
+from redraft.node.sessions.internal_sessions import new_internal_session
+from redraft.node.sessions.origin import Origin, SessionKind
+from redraft.node.sessions.session import Session
+from redraft.node.shards.context import ShardContext
+from redraft.node.transactions.cut import Cut
+from redraft.node.transactions.operation import Operation
+from redraft.node.transactions.service import TransactionService
+from redraft.node.transport.queries import QueryKind
+
+MAX_ATTEMPTS, GIVE_WAY_MS = 30, 200
+GIVE_WAY = QueryKind("replication.give-way", int, NoneType)
+NEEDS_LEVEL = f"ERR replication needs feature level {OUTGOING_STREAM}: finish upgrading the cluster"
+
+
+class Reading(NamedTuple):
+    """The cluster at one instant."""
+
+    state: ReplicationState
+    position: Position
+    """The stream continues from here if it `is_recording`."""
+    is_empty: bool
+    """Whether it has no keys, functions or indexes."""
+
+
+class Register:
+    """Both operations lock all shards for a moment, and work at any node."""
+
+    def __init__(self, node: NodeServices[ShardContext], transactions: TransactionService, status: Status) -> None:
+        self._node, self._transactions, self._status = node, transactions, status
+        self._gives_way_until_ms = 0
+        node.network.queries.serve(GIVE_WAY, self._on_contended)
+
+    def _session(self) -> Session:
+        if (node := self._node).table.level < OUTGOING_STREAM:
+            raise CommandError(NEEDS_LEVEL)
+        return new_internal_session(node.registry, SessionKind.NODE, Origin(node.id), node.steady_ms)
+
+    def _on_contended(self, sender: NodeId, duration_ms: int) -> None:
+        self._gives_way_until_ms = self._node.monotonic_ms() + duration_ms
+
+    async def give_way(self) -> None:
+        """A continuous writer calls this before each `write`, or no `update` would succeed."""
+        while (left_ms := self._gives_way_until_ms - self._node.monotonic_ms()) > 0:
+            await sleep(self._node, left_ms)
+
+    async def identify(self) -> str:
+        """The name by which other clusters know this one. Raises CommandError."""
+        if not self._status.state.name:
+            await self.update(
+                lambda state: None if state.name else {"name": f"{self._node.random.getrandbits(64):016x}"}
+            )
+        return self._identity(self._status.state)
+
+    def _identity(self, state: ReplicationState) -> str:
+        return f"{self._node.cluster.id}-{state.name}"
+
+    async def read(self, token: bytes = b"") -> Reading:
+        """Make a cut; for `token`, see `transactions.cut`. Raises CommandError."""
+        future, began_ms = Future[Cut](), self._node.clock.now_ms()
+        self._transactions.cut(self._session(), token, future.set, READ_STATE)
+        cut = await future
+        if cut.slots != SLOT_COUNT:
+            raise CommandError("TRYAGAIN slots are changing their owner")
+        reports = dict(zip(cut.indexes, map(decode_report, map(_payload, cut.replies)), strict=True))
+        states = [each.state for each in reports.values() if each.has_slots]
+        state = max(states, key=attrgetter("version"))
+        if any(each != state for each in states):  # a recovery has left the shards at different times
+            state = structs.replace(state, version=state.version + 1, needs_copy=state.role is Role.STANDBY, accepted=0)
+            await self._apply(ANY_VERSION, state, b"")
+            return await self.read(token)
+        points: dict[int, Point] = {
+            shard: Point(each.last_epoch, WITHOUT_SLOTS) if each.last_epoch else Point(cut.indexes[shard], ANY_TERM)
+            for shard, each in reports.items()
+        }
+        self._status.observe(state)
+        position = Position(self._identity(state), points, began_ms, fence=state.active_fence)
+        return Reading(state, position, all(each.is_empty for each in reports.values() if each.has_slots))
+
+    async def write(self, state: ReplicationState, effects: bytes = b"", **changes: Any) -> ReplicationState:
+        """If `state` is current, change it and apply a source's effects in one transaction. Returns the new state.
+        Raises CommandError: with `OUTDATED` if it was not current. After any other, the outcome is unknown."""
+        await self._apply(state.version, new := structs.replace(state, version=state.version + 1, **changes), effects)
+        self._status.observe(new)
+        return new
+
+    async def update(self, edit: Callable[[ReplicationState], dict[str, Any] | None]) -> ReplicationState:
+        """Make the changes, if any, that a function returns for the current state. Raises CommandError."""
+        for attempt in range(1, MAX_ATTEMPTS):
+            if (changes := edit(state := (await self.read()).state)) is None:
+                return state
+            try:
+                return await self.write(state, **changes)
+            except CommandError as error:
+                if error.text != OUTDATED:
+                    raise
+            self._node.network.queries.tell(GIVE_WAY, attempt * GIVE_WAY_MS, self._node.config.metadata.nodes)
+        raise CommandError(OUTDATED)
+
+    async def _apply(self, expected: int, state: ReplicationState, effects: bytes) -> None:
+        self._transactions.submit(operation := _Apply(self._session(), expected, state, effects))
+        for reply in await operation.replies:
+            _payload(reply)
+
+
+def _payload(reply: bytes) -> bytes:
+    """The contents of an encoded bulk string. Raises CommandError for an error."""
+    if reply.startswith(b"-"):
+        raise CommandError(reply[1:-2].decode("latin-1"))
+    return reply.partition(b"\r\n")[2][:-2]
+
+
+class _Apply(Operation):
+    def __init__(self, session: Session, expected: int, state: ReplicationState, effects: bytes) -> None:
+        super().__init__(session)
+        self.keys, self.obstacles = whole_shard(), self
+        self._expected, self._state, self._effects, self._refusal = expected, state, effects, ""
+        self.replies = Future[list[bytes]]()
+
+    def plan(self, slot_map: SlotMap) -> None:
+        self.targets = [] if self._refusal else [*slot_map.all_shards()]
+        self.shards = {*self.targets}
+        self.commands = [apply_call(self._expected, self._state, self._effects) for _ in self.targets]
+
+    def run(self, execution: object) -> None:
+        raise AssertionError("it is never speculative")
+
+    def refuse(self, errors: Mapping[int, str], only: Callable[[Command], bool] | None = None) -> None:
+        if only is None or self._effects:
+            self._refusal = errors[min(errors)]
+
+    def complete(self, replies: list[bytes]) -> None:
+        self.replies.set(CommandError(self._refusal) if self._refusal else replies)
+
+    def fail(self, text: str) -> None:
+        self.replies.set(CommandError(text))

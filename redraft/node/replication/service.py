@@ -1,0 +1,61 @@
+"""Assembles a node's replication components."""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+from functools import partial
+from typing import Any
+
+from redraft.node.replication.coroutines import Task
+from redraft.node.replication.register import Register
+from redraft.node.replication.standby.driver import Driver
+from redraft.node.replication.standby.requests import RoleRequests
+from redraft.node.replication.status import Status
+from redraft.node.replication.stream.full_copy import FullCopies
+from redraft.node.replication.stream.recording import Recording
+from redraft.node.replication.stream.source import StreamSource
+from redraft.node.replication.stream.standbys import Standbys
+from redraft.node.replication.users import UserCopier
+from redraft.node.services import NodeServices
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.session import NO_REPLY, Session
+from redraft.node.shards.context import ShardContext
+from redraft.node.transactions.service import TransactionService
+from redraft.node.users.service import UserService
+from redraft.resp.reply import OK
+from redraft.shard.shard import Shard
+
+
+class ReplicationService:
+    """See the package."""
+
+    def __init__(self, node: NodeServices[ShardContext], transactions: TransactionService, users: UserService) -> None:
+        self._node, copier = node, UserCopier(node, users)
+        self.status = Status(node)
+        self.register = Register(node, transactions, self.status)
+        self.source = StreamSource(node, self.register)
+        self.copies = FullCopies(node, self.register, self.source)
+        self.standbys = Standbys(node, self.register, self.source, self.copies, copier)
+        self.driver = Driver(node, self.register, copier, self.status)
+        self.requests = RoleRequests(node, self.register, self.driver)
+        self.status.changed.subscribe(self.driver.wake)
+        node.registry.session_closed.subscribe(self.standbys.forget)
+        for each in node.shards:
+            self.add_shard(each)
+
+    def add_shard(self, shard_ctx: ShardContext) -> None:
+        """Follow a replica's state."""
+        shard, recording = shard_ctx.shard, Recording(self._node, shard_ctx, self.source.effects)
+        shard.executor.on_replication_changed = partial(self._on_changed, shard, recording)
+        self._on_changed(shard, recording)
+
+    def _on_changed(self, shard: Shard, recording: Recording) -> None:
+        recording.attach()
+        self.status.observe(shard.executor.keyspace.library.replication)
+
+    def reply_with(self, session: Session, coroutine: Coroutine[Any, Any, Any], *, ends_with_session: bool) -> Any:
+        """Block a session until a coroutine has its reply, for which None means OK."""
+        registry, task = self._node.registry, Task(self._node, coroutine)
+        task.on_done = lambda: registry.unblock(session, OK if task.result is None else task.result)
+        registry.block(session, Blocked(WaitKind.COPY, on_cancel=task.cancel if ends_with_session else None))
+        return NO_REPLY

@@ -1,0 +1,1 @@
+"""Follows another cluster, and exchanges roles with it."""

@@ -1,0 +1,92 @@
+"""Runs a standby or a switchover on one node: the leader of the first shard with slots. Safety does not depend on that
+choice."""
+
+from __future__ import annotations
+
+import logging
+from typing import NoReturn
+
+from redraft.commands.replication import OUTDATED
+from redraft.errors import CommandError
+from redraft.keyspace.replication import Peer, Role
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.replication.coroutines import Task, sleep
+from redraft.node.replication.register import Register
+from redraft.node.replication.standby.following import Following
+from redraft.node.replication.standby.link import Dial, Link
+from redraft.node.replication.standby.switchover import hand_over
+from redraft.node.replication.status import REPORT_MS, Progress, Status
+from redraft.node.replication.users import UserCopier
+
+log = logging.getLogger("redraft.replication")
+
+MIN_RETRY_MS, MAX_RETRY_MS, MAX_COPY_RETRY_MS = 50, 1000, 30_000
+
+
+def _no_network(address: str) -> NoReturn:
+    raise CommandError("ERR this node cannot connect to other clusters")
+
+
+class Driver:
+    """Restarts the work after errors, and when the peer or this node's part changes."""
+
+    def __init__(self, node: NodeState[ShardState], register: Register, users: UserCopier, status: Status) -> None:
+        self._node, self._register, self._users, self._status = node, register, users, status
+        self.dial: Dial = _no_network
+        """Set by the server."""
+        self._supervisor: Task[None] | None = None
+        self._progress = Progress()
+
+    def wake(self) -> None:
+        """Call this after a change of the state."""
+        if (
+            self._status.state.peer
+            and not self._node.is_gateway
+            and (self._supervisor is None or self._supervisor.is_done)
+        ):
+            self._supervisor = Task(self._node, self._supervise())
+
+    async def _supervise(self) -> None:
+        node, work, running = self._node, None, None
+        while (peer := self._status.state.peer) is not None:
+            if not node.loading and node.default_shard.shard.is_held:
+                node.default_shard.activate(reads_time=False)  # or it would not replace a dead leader
+            wanted = (peer.cluster, peer.addresses) if not node.loading and node.default_shard.is_ready_leader else None
+            if work is not None and (wanted != running or work.is_done):
+                work.cancel()
+                work = None
+            if work is None and wanted is not None:
+                work, running, self._progress = Task(node, self._work(peer)), wanted, Progress(node.id)
+            if work is not None:
+                self._status.report(self._progress)
+            await sleep(node, REPORT_MS)
+        if work is not None:
+            work.cancel()
+
+    async def _work(self, peer: Peer) -> None:
+        node, link, progress, pause_ms = self._node, Link(self._node, self.dial, peer), self._progress, MIN_RETRY_MS
+        while True:
+            began_ms = node.monotonic_ms()
+            try:
+                await self._attempt(link)
+                return
+            except CommandError as error:
+                if error.text != OUTDATED:
+                    progress.error = error.text.removeprefix("ERR ")
+                    node.log_throttle.warning(log, "standby", "standby: retrying after an error: %s", progress.error)
+            finally:
+                link.close()
+            limit_ms = MAX_COPY_RETRY_MS if self._status.state.staging and progress.address else MAX_RETRY_MS
+            pause_ms = MIN_RETRY_MS if node.monotonic_ms() > began_ms + 2 * limit_ms else min(limit_ms, 2 * pause_ms)
+            progress.address = ""
+            await sleep(node, pause_ms)
+
+    async def _attempt(self, link: Link) -> None:
+        while (
+            state := (await self._register.read()).state
+        ).peer is not None and state.peer.cluster == link.peer.cluster:
+            link.peer = state.peer
+            if state.role is Role.STANDBY:
+                await Following(self._node, self._register, self._users, link, self._progress, state).run()
+            else:
+                await hand_over(self._node, self._register, link, state)

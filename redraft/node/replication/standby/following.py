@@ -1,0 +1,165 @@
+"""Applies a source's stream to this cluster.
+
+Each batch is one transaction that also stores its position, on the condition that the state has not changed. It thus
+applies exactly once and never after a promotion, however many nodes believe that they are in charge.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Any
+
+from redraft.commands.replication import DIVERGED, INSTALL
+from redraft.errors import CommandError
+from redraft.keyspace.replication import Position, ReplicationState, Role
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.replication.coroutines import Task, sleep
+from redraft.node.replication.register import Register
+from redraft.node.replication.standby.link import Link
+from redraft.node.replication.status import Progress
+from redraft.node.replication.stream.messages import Changes, Chunks, Copy, Describe, Description, Identity, Read
+from redraft.node.replication.stream.records import GONE
+from redraft.node.replication.users import UserCopier
+
+log = logging.getLogger("redraft.replication")
+
+IDLE_COMMIT_MS = 1000
+"""How often a position is stored without any effects."""
+OUTCOME_POLL_MS = 20
+
+
+def require_compatible(node: NodeState[ShardState], source: Identity) -> None:
+    """Raise CommandError unless this cluster can hold a source's data."""
+    if source.databases > node.settings.databases:
+        raise CommandError(f"ERR the source has {source.databases} databases: raise `databases` at the standby")
+    if source.level > node.table.level:
+        raise CommandError(f"ERR the source has feature level {source.level}: upgrade the standby")
+
+
+class Following:
+    """One node's attempt, from a state that it has read until an error or the promotion."""
+
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        register: Register,
+        users: UserCopier,
+        link: Link,
+        progress: Progress,
+        state: ReplicationState,
+    ) -> None:
+        self._node, self._register, self._users, self._link = node, register, users, link
+        self._progress, self._state = progress, state
+        self._written_ms = self._examined_fence = 0
+
+    async def run(self) -> None:
+        """Raises CommandError."""
+        await self._on_identity(await self._link.connect())
+        while (state := self._state).role is Role.STANDBY:
+            if state.accepted:
+                await self._await_outcome()
+            elif state.position is None or state.needs_copy:
+                await self._copy()
+            elif state.position.fence not in (0, self._examined_fence):
+                await self._examine_fence(state.position.fence)
+            else:
+                await self._stream(state.position)
+
+    async def _write(self, effects: bytes = b"", **changes: Any) -> None:
+        await self._register.give_way()
+        try:
+            self._state = await self._register.write(self._state, effects, **changes)
+        except CommandError as error:
+            if error.text.startswith(DIVERGED):
+                await self._register.update(lambda state: {"needs_copy": True} if state.role is Role.STANDBY else None)
+            raise
+        self._written_ms = self._node.monotonic_ms()
+
+    async def _on_identity(self, identity: Identity) -> None:
+        require_compatible(self._node, identity)
+        self._progress.address = self._link.address
+        if (peer := self._link.with_members(identity)) != self._state.peer:
+            await self._write(peer=peer)
+            self._link.peer = peer
+
+    async def _copy(self) -> None:
+        """Fill hidden databases, and exchange them with the visible ones at the end."""
+        log.info("standby: copying all data from %s", self._link.address)
+        self._progress.copied_bytes = self._progress.complete_ms = 0
+        chunks = await self._link.ask(Copy(is_first=True), Chunks)
+        await self._write(staging=0)  # drops an earlier attempt
+        await self._write(staging=self._node.settings.databases)
+        while chunks.end is None:
+            following = Task(self._node, self._link.ask(Copy(is_first=False), Chunks))
+            try:
+                await self._stage(chunks)
+                chunks = await following
+            finally:
+                following.cancel()
+        await self._stage(chunks)
+        await self._users.adopt((await self._link.ask(Describe(), Description)).users)
+        await self._write(INSTALL + chunks.end.commands, staging=0, position=chunks.end.position, needs_copy=False)
+        log.info("standby: the copy of %d bytes is complete", self._progress.copied_bytes)
+
+    async def _stage(self, chunks: Chunks) -> None:
+        for each in chunks.commands:
+            await self._write(each)
+            self._progress.copied_bytes += len(each)
+            self._progress.error = ""
+
+    async def _stream(self, position: Position) -> None:
+        """Apply batches up to a new fence, while fetching the next ones."""
+        following = Task(self._node, self._link.ask(Read(position), Changes))
+        try:
+            while position.fence in (0, self._examined_fence):
+                changes = await following
+                position = changes.batches[-1].position
+                if position.fence in (0, self._examined_fence):
+                    following = Task(self._node, self._link.ask(Read(position), Changes))
+                await self._apply(changes)
+        except CommandError as error:
+            if error.text != GONE:
+                raise
+            log.warning(
+                "standby: the source no longer has the missing writes; keeping the data until a new copy is whole"
+            )
+            await self._write(needs_copy=True)
+        finally:
+            following.cancel()
+
+    async def _apply(self, changes: Changes) -> None:
+        await self._on_identity(changes.identity)
+        progress = self._progress
+        progress.lag_bytes = changes.lag_bytes + sum([len(each.commands) for each in changes.batches])
+        for batch in changes.batches:
+            is_due = self._node.monotonic_ms() >= self._written_ms + IDLE_COMMIT_MS
+            if batch.commands or is_due or batch.position.fence not in (0, self._examined_fence):
+                await self._write(batch.commands, position=batch.position)
+            progress.lag_bytes, progress.complete_ms = (
+                progress.lag_bytes - len(batch.commands),
+                batch.position.complete_ms,
+            )
+        if changes.users is not None:
+            await self._write()  # fails if this is no standby any more
+            await self._users.adopt(changes.users)
+        progress.error = ""
+
+    # The standby's side of a switchover (`switchover`).
+
+    async def _examine_fence(self, fence: int) -> None:
+        source = await self._link.ask(Describe(), Description)
+        successor = source.state.peer
+        if source.state.active_fence == fence and successor and successor.cluster == await self._register.identify():
+            await self._users.adopt(source.users)
+            await self._write(accepted=fence, fence=0, is_recording=True)
+        self._examined_fence = fence
+
+    async def _await_outcome(self) -> None:
+        source = (await self._link.ask(Describe(), Description)).state
+        if source.fence != self._state.accepted:
+            await self._write(accepted=0)
+        elif source.role is Role.STANDBY:
+            await self._write(role=Role.PRIMARY, peer=None, position=None, accepted=0, failure="")
+            log.warning("switchover: this cluster is now the primary")
+        else:
+            await sleep(self._node, OUTCOME_POLL_MS)

@@ -1,0 +1,109 @@
+"""A connection to any node of another cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Protocol, TypeVar
+
+import msgspec
+
+from redraft.errors import CommandError
+from redraft.keyspace.replication import Peer, encode
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.replication.coroutines import Future
+from redraft.node.replication.stream.messages import Hello, Identity, Request
+from redraft.node.replication.stream.records import GONE
+
+T = TypeVar("T")
+TLS_SCHEME = "rediss://"
+HELLO_TIMEOUT_MS, TIMEOUT_MS = 3000, 15_000
+
+
+class Connection(Protocol):
+    """A RESP connection, which the server or the simulator provides. It has one request at a time."""
+
+    def call(self, argv: list[bytes], timeout_ms: int, on_done: Callable[[Any], None]) -> None:
+        """Pass on the reply, or a CommandError: also if it cannot connect, or receives nothing for `timeout_ms`."""
+
+    def close(self) -> None:
+        """Close it. An unanswered call need not complete."""
+
+
+Dial = Callable[[str], Connection]
+"""Takes an address as in `Peer`."""
+
+
+class Link:
+    """After a failure it tries the next address."""
+
+    def __init__(self, node: NodeState[ShardState], dial: Dial, peer: Peer) -> None:
+        """A peer without a cluster id accepts any cluster."""
+        self._settings, self._dial, self.peer = node.settings, dial, peer
+        self._connection: Connection | None = None
+        self.address = ""
+        self.identity: Identity
+
+    async def connect(self) -> Identity:
+        """Connect if necessary. Raises CommandError with the first failure once all addresses have failed."""
+        if self._connection is not None:
+            return self.identity
+        addresses, errors = [*dict.fromkeys((*self.peer.addresses, *self.peer.discovered))], {}
+        first = addresses.index(self.address) + 1 if self.address in addresses else 0
+        for self.address in addresses[first:] + addresses[:first]:
+            try:
+                await self._log_in()
+            except CommandError as error:
+                errors[self.address] = error.text
+                self.close()
+            else:
+                return self.identity
+        raise CommandError(errors[addresses[0]])
+
+    async def _log_in(self) -> None:
+        self._connection, user, password = (
+            self._dial(self.address),
+            self._settings.masteruser,
+            self._settings.masterauth,
+        )
+        if password:
+            await self._call(
+                [b"AUTH", (user or "default").encode(errors="surrogateescape"), password], HELLO_TIMEOUT_MS
+            )
+        self.identity = await self._ask(Hello(), Identity, HELLO_TIMEOUT_MS)
+        if self.peer.cluster not in ("", self.identity.cluster):
+            raise CommandError(f"ERR {self.address} now belongs to another cluster")
+
+    def with_members(self, identity: Identity) -> Peer:
+        """Its peer with the id and the addresses that a node has reported."""
+        scheme = TLS_SCHEME if self.address.startswith(TLS_SCHEME) else ""
+        return Peer(identity.cluster, self.peer.addresses, tuple(scheme + each for each in identity.addresses))
+
+    async def ask(self, request: Request, answer: type[T]) -> T:
+        """Raises CommandError."""
+        await self.connect()
+        return await self._ask(request, answer, TIMEOUT_MS)
+
+    async def _ask(self, request: Request, answer: type[T], timeout_ms: int) -> T:
+        reply = await self._call([b"REDRAFT", b"STREAM", encode(request)], timeout_ms)
+        try:
+            return msgspec.msgpack.decode(reply, type=answer)
+        except (msgspec.DecodeError, TypeError):
+            self.close()
+            raise CommandError(f"ERR {self.address} is not a redraft node of a compatible version") from None
+
+    async def _call(self, argv: list[bytes], timeout_ms: int) -> Any:
+        assert self._connection is not None
+        self._connection.call(argv, timeout_ms, (future := Future[Any]()).set)
+        try:
+            return await future
+        except CommandError as error:
+            if error.text == GONE:
+                raise
+            self.close()
+            raise CommandError(f"ERR {self.address}: {error.text.removeprefix('ERR ')}") from None
+
+    def close(self) -> None:
+        """Disconnect. Call this also after cancelling a request."""
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None

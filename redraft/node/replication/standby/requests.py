@@ -1,0 +1,91 @@
+"""The changes of role that an operator can ask for. All raise CommandError, and can be repeated."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import closing
+from typing import Any
+
+from redraft.errors import CommandError
+from redraft.keyspace.replication import Peer, ReplicationState, Role
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.replication.register import Register
+from redraft.node.replication.standby.driver import Driver
+from redraft.node.replication.standby.following import require_compatible
+from redraft.node.replication.standby.link import Link
+from redraft.node.replication.standby.switchover import follows
+from redraft.node.replication.stream.messages import Describe, Description
+
+log = logging.getLogger("redraft.replication")
+
+NOT_EMPTY = "ERR this cluster has data, which following would replace: see redraft standby rejoin"
+_UNLINKED: dict[str, Any] = {"peer": None, "staging": 0, "fence": 0, "accepted": 0, "needs_copy": False}
+
+
+class RoleRequests:
+    """Any node can execute them."""
+
+    def __init__(self, node: NodeState[ShardState], register: Register, driver: Driver) -> None:
+        self._node, self._register, self._driver = node, register, driver
+
+    async def _describe(self, addresses: tuple[str, ...]) -> tuple[Peer, ReplicationState]:
+        with closing(Link(self._node, self._driver.dial, Peer("", addresses))) as link:
+            own = await self._register.identify()
+            if (identity := await link.connect()).cluster == own:
+                raise CommandError(f"ERR {link.address} belongs to this cluster")
+            require_compatible(self._node, identity)
+            return link.with_members(identity), (await link.ask(Describe(), Description)).state
+
+    async def follow(self, addresses: tuple[str, ...], *, discards: bool) -> None:
+        """Become a standby, or change the addresses of the source."""
+        (peer, source), register = await self._describe(addresses), self._register
+        state, _, is_empty = await register.read()
+        if follows(state, peer.cluster):
+            await register.update(lambda state: {"peer": peer} if follows(state, peer.cluster) else None)
+            return
+        if follows(source, await register.identify()):
+            raise CommandError("ERR that cluster is a standby of this one: see redraft standby switchover")
+        if is_empty and not discards and state.role is Role.PRIMARY:  # a write may have followed the check
+            state = await register.write(state, role=Role.FENCED, **_UNLINKED)
+            if not (is_empty := (await register.read()).is_empty):
+                await register.write(state, role=Role.PRIMARY)
+        if not (is_empty or discards):
+            raise CommandError(NOT_EMPTY)
+        await register.update(lambda _: _UNLINKED | {"role": Role.STANDBY, "peer": peer, "position": None})
+        log.warning("this cluster is now a standby of %s", ", ".join(addresses))
+
+    async def promote(self) -> int:
+        """Accept writes, whatever any other cluster does. Returns the time up to which it has its source's."""
+
+        def edit(state: ReplicationState) -> dict[str, Any] | None:
+            if state.role is Role.PRIMARY and state.peer is None:
+                return None
+            is_cancelled = state.peer is not None and state.role is not Role.STANDBY
+            return _UNLINKED | {"role": Role.PRIMARY, "failure": "it was cancelled" if is_cancelled else ""}
+
+        position = (await self._register.update(edit)).position
+        log.warning("this cluster was promoted, and accepts writes")
+        return 0 if position is None else position.complete_ms
+
+    async def fence(self) -> None:
+        """Refuse writes until `promote` or `follow`."""
+
+        def edit(state: ReplicationState) -> dict[str, Any] | None:
+            return None if state.role is Role.STANDBY else _UNLINKED | {"role": Role.FENCED}
+
+        await self._register.update(edit)
+
+    async def switch_over(self, addresses: tuple[str, ...], timeout_ms: int) -> None:
+        """Begin to exchange roles with a standby. The two clusters finish or abandon that by themselves."""
+        (peer, standby), own = await self._describe(addresses), await self._register.identify()
+
+        def edit(state: ReplicationState) -> dict[str, Any] | None:
+            if state.peer is not None and state.peer.cluster == peer.cluster:
+                return None
+            if state.role is not Role.PRIMARY or state.peer is not None:
+                raise CommandError("ERR this cluster is not the primary, or another switchover is in progress")
+            if not follows(standby, own):
+                raise CommandError("ERR that cluster is not a standby of this one")
+            return {"peer": peer, "timeout_ms": timeout_ms, "failure": "", "position": None}
+
+        await self._register.update(edit)

@@ -1,0 +1,72 @@
+"""The primary's side of a switchover. Each cluster changes only its own state, and reads that of the other.
+
+1. The primary waits until the standby is close behind, and fences itself under a new number.
+2. The standby meets that fence in the stream, and stores it as `accepted`.
+3. The primary sees that, and becomes a standby. **This commits the switchover.** Until then it may lift the fence.
+4. The standby sees that, and becomes the primary.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+from redraft.errors import CommandError
+from redraft.keyspace.replication import ReplicationState, Role
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.replication.coroutines import sleep, within
+from redraft.node.replication.register import Register
+from redraft.node.replication.standby.following import OUTCOME_POLL_MS
+from redraft.node.replication.standby.link import Link
+from redraft.node.replication.stream.messages import Describe, Description
+
+log = logging.getLogger("redraft.replication")
+
+MAX_LAG_MS = 2000
+"""Writes are not fenced while the standby is further behind."""
+RETRY_MS = 200
+
+
+def follows(state: ReplicationState, cluster: str) -> bool:
+    """Whether a state is that of a standby of a cluster."""
+    return state.role is Role.STANDBY and state.peer is not None and state.peer.cluster == cluster
+
+
+async def hand_over(node: NodeState[ShardState], register: Register, link: Link, state: ReplicationState) -> None:
+    """Take the next step, or abandon the switchover. Raises CommandError."""
+    own, is_fenced = await register.identify(), state.role is Role.FENCED
+
+    def is_ready(standby: ReplicationState) -> bool:
+        if not follows(standby, own) or standby.needs_copy or standby.position is None:
+            return False
+        return standby.accepted == state.fence if is_fenced else standby.position.complete_ms > node.now_ms - MAX_LAG_MS
+
+    reasons = ["the standby did not answer"]
+    try:
+        standby = await within(node, state.timeout_ms, _poll(node, link, is_ready, reasons), "ERR timeout")
+    except CommandError:
+        link.close()
+        await register.write(state, role=Role.PRIMARY, peer=None, fence=0, failure=reasons[0])
+        log.warning("switchover: abandoned, and this cluster stays the primary: %s", reasons[0])
+        return
+    if is_fenced:
+        await register.write(state, role=Role.STANDBY, position=standby.position, needs_copy=False)
+        log.warning("switchover: this cluster is now a standby of %s", link.address)
+    else:
+        await register.write(state, role=Role.FENCED, fence=1 + node.random.getrandbits(62))
+        log.warning("switchover: writes are fenced")
+
+
+async def _poll(
+    node: NodeState[ShardState], link: Link, is_ready: Callable[[ReplicationState], bool], reasons: list[str]
+) -> Description:
+    """Wait for the standby's state. `reasons[0]` says what the last attempt found."""
+    pause_ms = OUTCOME_POLL_MS
+    while True:
+        try:
+            if is_ready((standby := await link.ask(Describe(), Description)).state):
+                return standby
+            reasons[0] = "the standby did not catch up in time"
+        except CommandError as error:
+            reasons[0] = error.text.removeprefix("ERR ")
+        await sleep(node, pause_ms := min(RETRY_MS, pause_ms + 5))

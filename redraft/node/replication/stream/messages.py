@@ -1,0 +1,67 @@
+"""What one cluster asks another with REDRAFT STREAM. Messages grow only at their end."""
+
+from __future__ import annotations
+
+import msgspec
+
+from redraft.cluster.users import Definitions
+from redraft.keyspace.replication import Position, ReplicationState
+from redraft.node.replication.stream.records import Batch
+
+
+class _Request(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    pass
+
+
+class Hello(_Request, frozen=True):
+    """Gets an `Identity`."""
+
+
+class Identity(msgspec.Struct, frozen=True, array_like=True):
+    cluster: str
+    addresses: tuple[str, ...]
+    databases: int
+    level: int
+
+
+class Describe(_Request, frozen=True):
+    """Gets a `Description`, which is linearizable."""
+
+
+class Description(msgspec.Struct, frozen=True, array_like=True):
+    state: ReplicationState
+    position: Position
+    users: Definitions
+
+
+class Read(_Request, frozen=True):
+    """Gets `Changes` within about a second, or the error `GONE`."""
+
+    position: Position
+
+
+class Changes(msgspec.Struct, frozen=True, array_like=True):
+    batches: list[Batch]
+    """At least one."""
+    lag_bytes: int
+    """What the source has after them."""
+    identity: Identity
+    users: Definitions | None
+    """Unless they are as in the connection's previous reply."""
+
+
+class Copy(_Request, frozen=True):
+    """Gets the next `Chunks` of the connection's full copy."""
+
+    is_first: bool
+
+
+class Chunks(msgspec.Struct, frozen=True, array_like=True):
+    commands: list[bytes]
+    """Possibly none, while the copy is being prepared."""
+    end: Batch | None
+    """With the last ones: the functions and indexes, and the position of the copy."""
+
+
+Request = Hello | Describe | Read | Copy
+decode_request = msgspec.msgpack.Decoder(Request).decode

@@ -1,0 +1,145 @@
+"""Fetches the stream from the nodes that have its records, in rounds. It takes no lock, and a follower that does not
+read causes no work."""
+
+from __future__ import annotations
+
+from types import NoneType
+
+import msgspec
+
+from redraft.errors import CommandError
+from redraft.ids import GroupId, NodeId
+from redraft.keyspace.replication import WITHOUT_SLOTS, Point, Position
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
+from redraft.node.replication.coroutines import Future, sleep
+from redraft.node.replication.stream.merge import Feed, Merge
+from redraft.node.replication.stream.records import GONE, Batch, Page
+from redraft.node.transport.queries import QueryKind
+
+ROUND_BYTES, MIN_PAGE_BYTES = 2 << 20, 64 << 10
+BUSY_POLL_MS, IDLE_POLL_MS = 50, 200
+FETCH_TIMEOUT_MS = 3000
+ANNOUNCE_MS = 5000
+GAP_WAIT_MS = 60_000
+"""How long to wait for an absent node that may have what the others lack."""
+
+
+class Fetch(msgspec.Struct, frozen=True, array_like=True):
+    points: dict[int, Point]
+    page_bytes: int
+
+
+class Fetched(msgspec.Struct, frozen=True, array_like=True):
+    pages: dict[int, Page]
+    gaps: list[int]
+    """The shards that the node leads, and cannot continue."""
+    is_loading: bool = False
+
+
+FETCH = QueryKind("stream.fetch", Fetch, Fetched)
+IN_USE = QueryKind("stream.in-use", dict[int, Point], NoneType)
+"""A connected follower has yet to read the records after these points."""
+
+
+class Reader:
+    """The stream after a position, for one follower. It needs no closing."""
+
+    def __init__(self, node: NodeCore[ShardState], position: Position) -> None:
+        self._node, self._merge = node, Merge(position)
+        self.position = position
+        """That of the last batch."""
+        self._holders: dict[int, NodeId] = {}
+        """The node to ask for each shard. All are asked for any other."""
+        self._gaps_since_ms: dict[int, int] = {}
+        self._round = self._next_round_ms = self._next_announcement_ms = 0
+        self._poll_ms, self._timeout_ms = BUSY_POLL_MS, FETCH_TIMEOUT_MS
+        self.has_more = False
+        """Whether the next batch is ready."""
+
+    @property
+    def lag_bytes(self) -> int:
+        """About the size of the known effects after `position`."""
+        return sum([each.size_bytes + each.remaining_bytes for each in self._merge.feeds.values()])
+
+    async def read(self) -> Batch:
+        """The next batch, which is empty if one round of fetching finds nothing to pass on. Raises CommandError with
+        `GONE`."""
+        node = self._node
+        await sleep(node, 0 if self.has_more else max(0, self._next_round_ms - node.monotonic_ms()))
+        if not self.has_more:
+            await self._fetch()
+        batch, self.has_more = self._merge.take()
+        self.position = batch.position
+        return batch
+
+    def announce(self) -> None:
+        """Have the nodes keep what it has yet to read. Call this every few seconds while a full copy is being sent."""
+        if (now_ms := self._node.monotonic_ms()) >= self._next_announcement_ms:
+            self._next_announcement_ms = now_ms + ANNOUNCE_MS
+            self._node.network.queries.tell(IN_USE, self.position.points, self._members())
+
+    def _members(self) -> list[NodeId]:
+        return sorted(self._node.config.metadata.nodes) or [self._node.id]
+
+    def _is_dormant(self, feed: Feed) -> bool:
+        metadata = self._node.config.metadata
+        if feed.records or feed.fetched.term != WITHOUT_SLOTS:
+            return False
+        if (record := metadata.shards.get(GroupId(feed.shard))) is None or record.epoch > feed.fetched.log_index:
+            return False
+        return not self.position.sealed and all(each.to != feed.shard for each in metadata.moves.values())
+
+    async def _fetch(self) -> None:
+        node, merge, members, began_ms = self._node, self._merge, self._members(), self._node.monotonic_ms()
+        self.announce()
+        self._round += 1
+        for group in node.config.metadata.shards:
+            merge.feed(group)
+        page_bytes, asked, wanted = (
+            max(MIN_PAGE_BYTES, ROUND_BYTES // len(merge.feeds)),
+            dict[NodeId, dict[int, Point]](),
+            [],
+        )
+        for shard, feed in merge.feeds.items():
+            feed.is_dormant, feed.is_full = self._is_dormant(feed), feed.size_bytes >= page_bytes
+            if not (feed.is_dormant or feed.is_full) or feed in merge.overflowing:
+                wanted.append(feed)
+                for holder in [self._holders[shard]] if shard in self._holders else members:
+                    asked.setdefault(holder, {})[shard] = feed.fetched
+        futures, answers = {holder: Future[dict[NodeId, Fetched]]() for holder in asked}, dict[NodeId, Fetched]()
+        for holder, points in asked.items():
+            question = Fetch(points, page_bytes)
+            node.network.queries.ask(FETCH, question, [holder], futures[holder].set, timeout_ms=self._timeout_ms)
+        for future in futures.values():
+            answers |= await future
+        pages = [page for feed in wanted if (page := self._accept(feed, answers, members)) is not None]
+        is_slow = len(pages) < len(wanted) and node.monotonic_ms() - began_ms >= self._timeout_ms  # a huge record
+        self._timeout_ms = min(GAP_WAIT_MS, 2 * self._timeout_ms) if is_slow else FETCH_TIMEOUT_MS
+        self._poll_ms = BUSY_POLL_MS if any(each.records for each in pages) else min(IDLE_POLL_MS, self._poll_ms + 5)
+        self._next_round_ms = began_ms + (0 if any(each.has_more for each in pages) else self._poll_ms)
+
+    def _accept(self, feed: Feed, answers: dict[NodeId, Fetched], members: list[NodeId]) -> Page | None:
+        """Add the best page for a feed, and choose whom to ask next. Raises CommandError with `GONE`."""
+        shard, were_all_asked = feed.shard, self._holders.pop(feed.shard, None) is None
+        pages = {
+            holder: page
+            for holder, each in answers.items()
+            if (page := each.pages.get(shard)) and (page.confirmed_us or page.end != feed.fetched)
+        }
+        if pages:
+            holder = max(
+                pages, key=lambda each: (pages[each].confirmed_us, pages[each].has_more, each == self._node.id)
+            )
+            feed.add(page := pages[holder], self._round)
+            self._holders |= {shard: holder} if page.confirmed_us or page.has_more else {}
+            self._gaps_since_ms.pop(shard, None)
+            return page
+        if were_all_asked and any(shard in each.gaps for each in answers.values()):
+            waited_ms = (now_ms := self._node.monotonic_ms()) - self._gaps_since_ms.setdefault(shard, now_ms)
+            may_come = len(answers) < len(members) or any(
+                each.is_loading or shard in each.pages for each in answers.values()
+            )
+            if waited_ms >= (GAP_WAIT_MS if may_come else FETCH_TIMEOUT_MS if len(members) > 1 else 0):
+                raise CommandError(GONE)
+        return None

@@ -1,0 +1,117 @@
+"""A node's part in the outgoing stream: it records its replicas, and answers the readers of all nodes."""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable
+
+from redraft.errors import CommandError
+from redraft.ids import MAX_SHARDS, GroupId, NodeId
+from redraft.keyspace.ownership import has_slots
+from redraft.keyspace.replication import WITHOUT_SLOTS, Point, Position, Role
+from redraft.node.base.slot_map import shard_index_of
+from redraft.node.replication.coroutines import Task, sleep
+from redraft.node.replication.register import Register
+from redraft.node.replication.stream.effect_log import EffectLog, Segment
+from redraft.node.replication.stream.reader import ANNOUNCE_MS, FETCH, IN_USE, Fetch, Fetched, Reader
+from redraft.node.replication.stream.records import GONE, Page
+from redraft.node.services import NodeServices
+from redraft.node.shards.context import ShardContext
+
+log = logging.getLogger("redraft.replication")
+
+PIN_MS, UNUSED_MS = 4 * ANNOUNCE_MS, 600_000
+CONFIRM_POLL_MS, CONFIRM_POLLS = 5, 20
+
+
+class StreamSource:
+    """It also ends the recording once no follower could continue anyway."""
+
+    def __init__(self, node: NodeServices[ShardContext], register: Register) -> None:
+        self._node, self._register = node, register
+        self.effects = EffectLog(node)
+        self.effects.is_needed, self.effects.on_dropped = self._is_needed, self._stop_if_unused
+        self._pins: deque[tuple[int, dict[int, Point]]] = deque()
+        self._used_ms, self._used_bytes = node.monotonic_ms(), 0
+        """The time and `EffectLog.added_bytes` at the last sign of a follower."""
+        node.network.queries.serve_later(FETCH, lambda _, fetch, respond: Task(node, self._answer(fetch, respond)))
+        node.network.queries.serve(IN_USE, self._on_in_use)
+
+    async def ensure_recording(self) -> None:
+        """Have all replicas record from now on. Raises CommandError."""
+        self._node.network.queries.tell(IN_USE, {}, self._node.config.metadata.nodes)
+        await self._register.identify()
+        await self._register.update(lambda state: None if state.is_recording else {"is_recording": True})
+
+    async def open(self, position: Position) -> Reader:
+        """Raises CommandError, with `GONE` for another cluster's position."""
+        if position.cluster != await self._register.identify() or not all(
+            0 < each <= MAX_SHARDS for each in position.points
+        ):
+            raise CommandError(GONE)
+        return Reader(self._node, position)
+
+    async def _answer(self, fetch: Fetch, respond: Callable[[Fetched], None]) -> None:
+        node, began_us = self._node, self._node.clock.now_us()
+        found = Fetched({}, [], node.loading)
+        led = set() if node.loading else await self._confirmed(fetch)
+        for shard, point in fetch.points.items():
+            page = await self.effects.maybe_read(shard, point, fetch.page_bytes)
+            if shard in led and self._is_current(shard, point if page is None else page.end):
+                (page := page or Page([], point)).confirmed_us = began_us
+            if page is not None:
+                found.pages[shard] = page
+            elif shard in led:
+                found.gaps.append(shard)
+        respond(found)
+
+    def _is_current(self, shard: int, point: Point) -> bool:
+        ownership = self._node.shards[shard_index_of(GroupId(shard))].shard.keyspace.ownership
+        if ownership is not None and not has_slots(ownership):
+            return point == (ownership.epoch, WITHOUT_SLOTS)
+        return self.effects.is_last(shard, point)
+
+    async def _confirmed(self, fetch: Fetch) -> set[int]:
+        """The shards in which this node has applied all that was acknowledged before this call."""
+        node, found, asked_at = self._node, set[int](), next(self._node.registry.sequence)
+        waiting = [each for each in node.shards if each.shard.group in fetch.points and each.shard.is_held]
+        for poll in range(CONFIRM_POLLS):
+            for each in waiting:
+                each.activate(reads_time=False)
+                if each.is_ready_leader and (each.leadership.permit() or each.reads.confirmed_as_of > asked_at):
+                    found.add(each.shard.group)
+                elif each.is_ready_leader and not poll:
+                    each.reads.confirm_leadership()
+            if not (waiting := [each for each in waiting if each.is_ready_leader and each.shard.group not in found]):
+                break
+            await sleep(node, CONFIRM_POLL_MS)
+        return found
+
+    # Retention.
+
+    def _on_in_use(self, sender: NodeId, points: dict[int, Point]) -> None:
+        self._used_ms, self._used_bytes = self._node.monotonic_ms(), self.effects.added_bytes
+        self._pins.append((self._used_ms + PIN_MS, points))
+        while self._pins[0][0] < self._used_ms:
+            self._pins.popleft()
+
+    def _is_needed(self, segment: Segment) -> bool:
+        now_ms = self._node.monotonic_ms()
+        points = [each[segment.shard] for until_ms, each in self._pins if until_ms > now_ms and segment.shard in each]
+        return any(each.term != WITHOUT_SLOTS and each.log_index < segment.last.log_index for each in points)
+
+    def _stop_if_unused(self) -> None:
+        settings, now_ms = self._node.settings, self._node.monotonic_ms()
+        unread_bytes = self.effects.added_bytes - self._used_bytes
+        if now_ms > self._used_ms + UNUSED_MS and unread_bytes > 2 * (
+            settings.log_retain_bytes + settings.flush_log_bytes
+        ):
+            self._used_ms = now_ms
+            log.info("no longer recording the outgoing stream, since every follower would need a full copy")
+            Task(
+                self._node,
+                self._register.update(
+                    lambda state: None if state.accepted or state.role is Role.FENCED else {"is_recording": False}
+                ),
+            )

@@ -1,0 +1,92 @@
+"""Answers the requests of other clusters (`messages`). A connection's state only saves work, except in a full copy."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from redraft.errors import CommandError
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
+from redraft.node.replication.register import Register
+from redraft.node.replication.stream.full_copy import FullCopies, FullCopy
+from redraft.node.replication.stream.messages import (
+    Changes,
+    Chunks,
+    Copy,
+    Describe,
+    Description,
+    Identity,
+    Read,
+    Request,
+)
+from redraft.node.replication.stream.reader import ROUND_BYTES, Reader
+from redraft.node.replication.stream.source import StreamSource
+from redraft.node.replication.users import UserCopier
+from redraft.node.sessions.session import Session
+
+
+@dataclass(slots=True)
+class Standby:
+    """A connection that reads the stream or a copy."""
+
+    reader: Reader | None = None
+    copy: FullCopy | None = None
+    users_index: int = -1
+
+
+class Standbys:
+    """Those that are connected to this node."""
+
+    def __init__(
+        self,
+        node: NodeCore[ShardState],
+        register: Register,
+        source: StreamSource,
+        copies: FullCopies,
+        users: UserCopier,
+    ) -> None:
+        self._node, self._register, self._source, self._copies, self._users = node, register, source, copies, users
+        self.connected: dict[Session, Standby] = {}
+
+    def forget(self, session: Session) -> None:
+        """Release a connection's state."""
+        if (standby := self.connected.pop(session, None)) is not None and standby.copy is not None:
+            standby.copy.close()
+
+    async def answer(self, session: Session, request: Request) -> Identity | Description | Changes | Chunks:
+        """Raises CommandError."""
+        match request:
+            case Describe():
+                reading = await self._register.read()
+                return Description(reading.state, reading.position, self._users.definitions())
+            case Read():
+                return await self._read(self.connected.setdefault(session, Standby()), request)
+            case Copy():
+                return await self._copy(session, request)
+        return await self._identity()
+
+    async def _identity(self) -> Identity:
+        node = self._node
+        addresses = tuple(filter(None, map(node.network.members.address, sorted(node.config.metadata.nodes))))
+        return Identity(await self._register.identify(), addresses, node.settings.databases, node.table.level)
+
+    async def _read(self, standby: Standby, request: Read) -> Changes:
+        if (reader := standby.reader) is None or reader.position != request.position:
+            reader = await self._source.open(request.position)
+        standby.reader, batches = None, [await reader.read()]
+        while reader.has_more and sum([len(each.commands) for each in batches]) < ROUND_BYTES:
+            batches.append(await reader.read())
+        index = self._node.config.users.index
+        users = None if index == standby.users_index else self._users.definitions()
+        standby.reader, standby.users_index = reader, index
+        return Changes(batches, reader.lag_bytes, await self._identity(), users)
+
+    async def _copy(self, session: Session, request: Copy) -> Chunks:
+        if request.is_first:
+            self.forget(session)
+            self.connected[session] = Standby(copy=self._copies.for_standby())
+        if (standby := self.connected.get(session)) is None or standby.copy is None:
+            raise CommandError("ERR this connection has no full copy in progress")
+        if (chunks := await standby.copy.read()).end is not None:
+            self.forget(session)
+        return chunks
