@@ -29,6 +29,7 @@ from redraft.server.net.connection import Listener
 from redraft.server.net.listeners import announce, bind_listeners, own_address
 from redraft.server.processes.control_client import ControlClient
 from redraft.server.system import capacity, gc_control, sd_notify
+from redraft.server.transfer.cluster_connection import ClusterConnection
 from redraft.server.transfer.migrate import MigrateRunner
 from redraft.storage.open_images import OpenImages
 
@@ -81,6 +82,7 @@ class BaseApp:
         signals = listening.enter_context(trio.open_signal_receiver(*STOP_SIGNALS))
         start(lambda: self._watch_signals(node, reactor, signals, listening), stops_server=False)
         node.server.migrate_sender = self._migrations = MigrateRunner(reactor, start_work)
+        node.replication.driver.dial = partial(ClusterConnection, self._settings, start_work, reactor.wake)
         for option, refusal in LISTENER_OPTIONS.items():
             self._settings.on_change(option, partial(self._rebind, node, reactor, refusal))
         return start, start_work

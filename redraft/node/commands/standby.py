@@ -10,6 +10,7 @@ import msgspec
 from redraft.commands import parse
 from redraft.commands.errors import SYNTAX
 from redraft.commands.table import command
+from redraft.common.addresses import parse_endpoints
 from redraft.errors import CommandError
 from redraft.keyspace.replication import encode
 from redraft.levels import OUTGOING_STREAM
@@ -25,7 +26,16 @@ _command = partial(
 
 
 def _addresses(word: bytes) -> tuple[str, ...]:
-    return tuple(word.decode("latin-1").split(","))
+    """Raises CommandError."""
+    try:
+        endpoints = parse_endpoints(word.decode("latin-1"))
+    except ValueError as error:
+        raise CommandError(f"ERR {error}") from None
+    if any(each.user or each.password or each.database for each in endpoints):
+        raise CommandError("ERR an address cannot have credentials or a database: set masteruser and masterauth")
+    if len({bool(each.tls) for each in endpoints}) > 1:
+        raise CommandError("ERR either all addresses use TLS, with rediss://, or none")
+    return tuple(each.url if each.tls else each.address for each in endpoints)
 
 
 @_command("REDRAFT STANDBY", -3, summary="Follow another cluster, exchange roles with a standby, or promote one")

@@ -33,7 +33,7 @@ class ReplicationService:
         self._node, copier = node, UserCopier(node, users)
         self.status = Status(node)
         self.register = Register(node, transactions, self.status)
-        self.source = StreamSource(node, self.register)
+        self.source = StreamSource(node, self.register, self.status)
         self.copies = FullCopies(node, self.register, self.source)
         self.standbys = Standbys(node, self.register, self.source, self.copies, copier)
         self.driver = Driver(node, self.register, copier, self.status)

@@ -145,14 +145,23 @@ def _server(settings: Settings) -> ssl.SSLContext:
 
 def peer_context(settings: Settings) -> ssl.SSLContext:
     """Build the TLS context for dialing peers. Raises UserError."""
+    return _client(settings, "when tls-cluster is yes", needs_certificate=True)
+
+
+def source_context(settings: Settings) -> ssl.SSLContext:
+    """Build the TLS context for dialing another cluster. Raises UserError."""
+    return _client(settings, "for a rediss:// address", needs_certificate=False)
+
+
+def _client(settings: Settings, purpose: str, *, needs_certificate: bool) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     _choose_protocols(context, settings)
     if settings.tls_client_cert_file:
         _load_pair(context, settings, "tls-client-cert-file", "tls-client-key-file")
-    else:
+    elif needs_certificate or settings.tls_cert_file:
         _load_pair(context, settings, "tls-cert-file", "tls-key-file")
-    _load_cas(context, settings, "when tls-cluster is yes")
+    _load_cas(context, settings, purpose)
     return context
 
 

@@ -107,6 +107,11 @@ class Merge:
                 self._sealed = self._sealed.difference(record.takes).union(record.seals)
         return Batch(b"".join(commands), needs, self._position()), size >= BATCH_BYTES
 
+    def is_drained(self, round_number: int) -> bool:
+        """Whether it has passed on all that was acknowledged before a round."""
+        feeds = [each for each in self.feeds.values() if not each.is_dormant]
+        return not self._sealed and all(each.confirmed_round == round_number and not each.records for each in feeds)
+
     def _position(self) -> Position:
         feeds = self.feeds.values()
         if not self._sealed:  # their new owner may be unknown

@@ -6,13 +6,15 @@ from __future__ import annotations
 from types import NoneType
 
 import msgspec
+from msgspec import structs
 
 from redraft.errors import CommandError
 from redraft.ids import GroupId, NodeId
-from redraft.keyspace.replication import WITHOUT_SLOTS, Point, Position
+from redraft.keyspace.replication import WITHOUT_SLOTS, Point, Position, Role
 from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.replication.coroutines import Future, sleep
+from redraft.node.replication.status import Status
 from redraft.node.replication.stream.merge import Feed, Merge
 from redraft.node.replication.stream.records import GONE, Batch, Page
 from redraft.node.transport.queries import QueryKind
@@ -45,8 +47,10 @@ IN_USE = QueryKind("stream.in-use", dict[int, Point], NoneType)
 class Reader:
     """The stream after a position, for one follower. It needs no closing."""
 
-    def __init__(self, node: NodeCore[ShardState], position: Position) -> None:
-        self._node, self._merge = node, Merge(position)
+    def __init__(self, node: NodeCore[ShardState], position: Position, status: Status) -> None:
+        self._node, self._merge, self._status = node, Merge(position), status
+        self._upstream_ms: int | None = None
+        """If this cluster is a standby: up to when it was complete at the start of the last round."""
         self.position = position
         """That of the last batch."""
         self._holders: dict[int, NodeId] = {}
@@ -70,6 +74,10 @@ class Reader:
         if not self.has_more:
             await self._fetch()
         batch, self.has_more = self._merge.take()
+        if self._upstream_ms is not None:
+            is_drained = self._merge.is_drained(self._round)
+            complete_ms = max(self.position.complete_ms, self._upstream_ms if is_drained else 0)
+            batch = structs.replace(batch, position=structs.replace(batch.position, complete_ms=complete_ms))
         self.position = batch.position
         return batch
 
@@ -94,6 +102,7 @@ class Reader:
         node, merge, members, began_ms = self._node, self._merge, self._members(), self._node.monotonic_ms()
         self.announce()
         self._round += 1
+        self._upstream_ms = self._status.complete_ms() if self._status.state.role is Role.STANDBY else None
         for group in node.config.metadata.shards:
             merge.feed(group)
         page_bytes, asked, wanted = (

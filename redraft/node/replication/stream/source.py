@@ -13,6 +13,7 @@ from redraft.keyspace.replication import WITHOUT_SLOTS, Point, Position, Role
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.replication.coroutines import Task, sleep
 from redraft.node.replication.register import Register
+from redraft.node.replication.status import Status
 from redraft.node.replication.stream.effect_log import EffectLog, Segment
 from redraft.node.replication.stream.reader import ANNOUNCE_MS, FETCH, IN_USE, Fetch, Fetched, Reader
 from redraft.node.replication.stream.records import GONE, Page
@@ -28,8 +29,8 @@ CONFIRM_POLL_MS, CONFIRM_POLLS = 5, 20
 class StreamSource:
     """It also ends the recording once no follower could continue anyway."""
 
-    def __init__(self, node: NodeServices[ShardContext], register: Register) -> None:
-        self._node, self._register = node, register
+    def __init__(self, node: NodeServices[ShardContext], register: Register, status: Status) -> None:
+        self._node, self._register, self._status = node, register, status
         self.effects = EffectLog(node)
         self.effects.is_needed, self.effects.on_dropped = self._is_needed, self._stop_if_unused
         self._pins: deque[tuple[int, dict[int, Point]]] = deque()
@@ -50,7 +51,7 @@ class StreamSource:
             0 < each <= MAX_SHARDS for each in position.points
         ):
             raise CommandError(GONE)
-        return Reader(self._node, position)
+        return Reader(self._node, position, self._status)
 
     async def _answer(self, fetch: Fetch, respond: Callable[[Fetched], None]) -> None:
         node, began_us = self._node, self._node.clock.now_us()

@@ -1,0 +1,183 @@
+"""A standby applies each write of its source once, and the two exchange roles without both accepting writes."""
+
+from __future__ import annotations
+
+from functools import partial
+from unittest import mock
+
+import pytest
+
+from redraft.keyspace.replication import Role
+from redraft.node.replication.standby.following import Following
+from redraft.node.replication.stream import effect_log, source
+from support.cross_shard import A, B, C, D
+from support.regions import Regions
+
+TRANSFER = "MULTI", f"DECR {A}", f"INCR {B}", f"DECR {C}", f"INCR {D}", "EXEC"
+LIBRARY = """#!lua name=lib
+redis.register_function{function_name='one', callback=function() return 1 end, flags={'no-writes'}}"""
+
+
+def pair(west="one node", east="one node", **settings):
+    regions = Regions(settings, west=west, east=east)
+    regions.call("west", *TRANSFER)
+    regions.follow("east", "west")
+    return regions, partial(regions.call, "west"), partial(regions.call, "east")
+
+
+def transfers(call):
+    a, b, c, d = map(int, call(f"MGET {A} {B} {C} {D}"))
+    assert -a == b == -c == d
+    return b
+
+
+def without_copies():
+    return mock.patch.object(Following, "_copy", side_effect=KeyboardInterrupt("a full copy"))
+
+
+def switch(regions, primary, standby, *options):
+    assert regions.call(primary, ("REDRAFT", "STANDBY", "SWITCHOVER", regions.addresses(standby), *options)) == b"OK"
+
+
+@pytest.mark.parametrize("layouts", [("remote", "one shard"), ("one shard", "remote")])
+def test_keys_functions_indexes_and_users_follow_and_writes_are_refused(layouts):
+    regions, west, east = pair(*layouts)
+    west(*TRANSFER, ("FUNCTION", "LOAD", LIBRARY), "FT.CREATE i PREFIX 1 h SCHEMA t TAG", "HSET h t x")
+    west("ACL SETUSER app on >secret +get ~*")
+    regions.catch_up("east", "west")
+    assert (transfers(east), east("FCALL_RO one 0"), east("FT.SEARCH i @t:{x} NOCONTENT")) == (2, 1, [1, b"h"])
+    assert east("AUTH app secret") == b"OK"
+    assert str(east("SET k v")).startswith("READONLY")
+    west("ACL DELUSER app", "MULTI", f"SET {A} 1", "FLUSHALL", f"SET {B} 2", "EXEC")
+    regions.catch_up("east", "west")
+    assert (east("KEYS *"), east("ACL USERS"), east("FT._LIST")) == ([B.encode()], [b"default"], [])
+
+
+@pytest.mark.parametrize("side", ["west", "east"])
+def test_it_continues_after_the_loss_of_a_node(side):
+    regions, west, east = pair(**{side: "replicated"})
+    with without_copies():
+        west(*TRANSFER)
+        regions.fleets[side].kill(1)
+        west(*TRANSFER)
+        regions.catch_up("east", "west")
+    assert transfers(east) == 3
+
+
+def test_it_continues_after_an_outage_with_migrations_and_a_restart():
+    regions, west, east = pair()
+    regions.is_cut = True
+    for change in ("SPLIT 1", "MERGE 2 3", "MERGE 1 5", "SPLIT 4", "SPLIT 2"):
+        assert not isinstance(west(*TRANSFER, f"REDRAFT {change}"), Exception)
+        regions.until(lambda: not regions.nodes("west")[0].config.metadata.moves)
+        west("MSET " + " ".join(f"{each} '{change}'" for each in range(50)))
+    west("SAVE", *TRANSFER)
+    regions.pass_time(50)
+    regions.fleets["west"].kill(1)
+    regions.fleets["west"].start(1)
+    regions.is_cut = False
+    with without_copies():
+        regions.catch_up("east", "west")
+    assert (transfers(east), {*east(("MGET", *range(50)))}) == (7, {b"SPLIT 2"})
+
+
+@pytest.mark.parametrize("loss", ["retention", "corruption"])
+def test_beyond_the_retained_effects_it_keeps_its_data_until_a_new_copy_is_whole(loss, monkeypatch):
+    monkeypatch.setattr(effect_log, "CACHED_BYTES", 0)
+    monkeypatch.setattr(source, "PIN_MS", 0)
+    regions, west, east = pair()
+    west("SET old 1")
+    regions.catch_up("east", "west")
+    regions.is_cut, seen = True, set()
+    regions.pass_time(100)
+    if loss == "retention":
+        monkeypatch.setattr(effect_log.EffectLog, "limit_bytes", lambda _: 0)
+    else:
+        regions.nodes("west")[0].shards[0].effect_files.read = lambda _: b"not a valid file"
+    west("DEL old", *TRANSFER, "SAVE")
+    regions.is_cut = False
+    regions.until(lambda: regions.status("east").state.needs_copy)
+    regions.until(lambda: seen.add((transfers(east), east("DBSIZE"))) or not regions.status("east").state.needs_copy)
+    assert seen == {(1, 5), (2, 4)}
+
+
+def test_a_switchover_and_its_reverse_lose_nothing_and_need_no_copy():
+    (regions, *_), acknowledged = pair(), 1
+    for old, new in (("west", "east"), ("east", "west")):
+        with without_copies():
+            switch(regions, old, new)
+            for _ in range(200):
+                accepted = [isinstance(regions.call(each, *TRANSFER), list) for each in (new, old)]
+                acknowledged += sum(accepted)
+                if accepted[0]:
+                    break
+                regions.pass_time(50)
+            assert accepted == [True, False]
+            regions.catch_up(old, new)
+        assert [transfers(partial(regions.call, each)) for each in (old, new)] == [acknowledged] * 2
+
+
+def test_a_switchover_that_cannot_commit_lifts_its_fence():
+    regions, west, east = pair()
+    switch(regions, "west", "east", "TIMEOUT", 2000)
+    regions.is_cut = regions.until(lambda: regions.role("west") is Role.FENCED)
+    regions.until(lambda: regions.role("west") is Role.PRIMARY)
+    assert "unreachable" in regions.status("west").state.failure
+    west(*TRANSFER)
+    regions.is_cut = False
+    regions.catch_up("east", "west")
+    assert transfers(east) == 2
+
+
+def test_a_second_standby_follows_through_a_switchover():
+    regions = Regions(west="one node", east="one node", north="one node")
+    regions.follow("east", "west")
+    regions.follow("north", "west")
+    with without_copies():
+        switch(regions, "west", "east")
+        regions.until(lambda: regions.role("east") is Role.PRIMARY)
+        regions.call("east", *TRANSFER)
+        regions.catch_up("north", "east")
+    assert transfers(partial(regions.call, "north")) == 1
+
+
+def test_after_a_forced_promotion_the_old_source_returns_only_by_discarding_its_data():
+    regions, west, east = pair()
+    regions.pass_time(2000)
+    regions.is_cut, cut_ms = True, regions.nodes("west")[0].now_ms
+    west("SET lost 1")
+    assert cut_ms - 1500 <= east("REDRAFT STANDBY PROMOTE") <= cut_ms
+    east(*TRANSFER)
+    regions.is_cut = False
+    assert "has data" in str(west("REDRAFT STANDBY FOLLOW east:1"))
+    regions.follow("west", "east", "DISCARD")
+    assert (transfers(west), west("EXISTS lost"), east("EXISTS lost")) == (2, 0, 0)
+
+
+def test_a_new_cluster_at_the_sources_address_does_not_replace_the_data():
+    regions, _, east = pair()
+    regions.fleets["west"] = Regions(west="one shard").fleets["west"]
+    regions.until(lambda: "another cluster" in regions.status("east").progress.error)
+    assert transfers(east) == 1
+
+
+def test_invalid_requests_change_nothing():
+    regions, west, east = pair()
+    for call, words, error in [
+        (west, "FOLLOW west:1 DISCARD", "to this cluster"), (west, "FOLLOW east:1 DISCARD", "standby of this one"),
+        (west, "FOLLOW north:1", "unreachable"), (west, "FOLLOW a:b", "HOST:PORT"), (east, "FOLLOW", "syntax"),
+        (east, "FOLLOW redis://u:secret@west:1", "masterauth"), (east, "FOLLOW rediss://west:1,west:2", "TLS"),
+        (west, "SWITCHOVER east:1 TIMEOUT 0", "TIMEOUT"),
+    ]:  # fmt: skip
+        assert error in str(call(f"REDRAFT STANDBY {words}"))
+    assert "syntax" in str(west("REDRAFT STREAM nonsense"))
+    assert (regions.role("west"), regions.role("east")) == (Role.PRIMARY, Role.STANDBY)
+
+
+def test_recording_ends_when_no_follower_could_continue(monkeypatch):
+    monkeypatch.setattr(source, "UNUSED_MS", 0)
+    regions, west, _ = pair(log_retain_bytes="1mb", flush_log_bytes="1mb")
+    regions.is_cut = True
+    regions.until(lambda: west(("SET", A, "x" * 500_000)) and not regions.status("west").state.is_recording, seconds=2)
+    regions.pass_time(50)
+    assert not any(each.effect_files.names() or each.shard.log_observers for each in regions.nodes("west")[0].shards)
