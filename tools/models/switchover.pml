@@ -9,13 +9,13 @@
 #define FENCED 1
 #define STANDBY 2
 
-typedef State {
+typedef Register {
     byte role, fence, accepted;
     bit switching;
     byte position, met;  /* the source's data and fence in the stream */
     byte data
 }
-State cluster[2];
+Register cluster[2];
 byte current;  /* the drivers whose copy of their own state is current */
 byte acknowledged, started, promotions;
 hidden byte one_primary, nothing_lost, exactly_once;
@@ -38,7 +38,7 @@ inline check() {
 }
 
 proctype driver(byte c, number) {
-    State own, seen;
+    Register own, seen;
 end:
     do
     :: d_step { COPY(own, OWN); ADD(current, number) };
