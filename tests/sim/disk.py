@@ -32,6 +32,7 @@ from sim.full_disks import DiskSpace
 from sim.log_store import SimGroupLog
 from sim.stored_values import records_of
 from support.derived_files import FaultyDerivedFiles, MemoryDerivedFiles
+from support.memory_checkpoint import MemoryCheckpoint
 from support.memory_log import MemoryStorage
 from support.pages import check_pages
 
@@ -360,6 +361,13 @@ class SimShardStorage:
             source.verify(for_flush=True)
             writer.has_damage = source.is_damaged
         return writer
+
+    def link(self, name: str) -> MemoryCheckpoint:
+        """Copy the image. Raises StorageError, CorruptDataError."""
+        image = self._disk.images[self._group]
+        checkpoint = MemoryCheckpoint(None if image.is_discarded else image.point, image.records)
+        self.verify_checkpoint()
+        return checkpoint
 
     def shared_files(self) -> set[tuple[int, int]]:
         """Hard links are not simulated."""

@@ -34,6 +34,7 @@ from redraft.values import codec
 from redraft.values.paged import header
 from redraft.values.pages.store import PAGE_PREFIX, PageStore
 from support.derived_files import MemoryDerivedFiles
+from support.memory_checkpoint import MemoryCheckpoint
 from support.memory_log import MemoryStorage
 from support.newer import commands_of
 from support.processes import NOTHING, ReplyError, as_bytes
@@ -88,6 +89,9 @@ class DictStorage:
 
     def new_image(self, source: object = None) -> DictWriter:
         return DictWriter(self, is_new=True)
+
+    def link(self, name: str) -> MemoryCheckpoint:
+        return MemoryCheckpoint(self.point, self.records)
 
     def shared_files(self) -> set[tuple[int, int]]:
         return set()

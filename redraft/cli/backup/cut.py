@@ -1,4 +1,4 @@
-"""Requests checkpoints of all shards at one instant (`server.transfer.cut_checkpoints`)."""
+"""Requests checkpoints of all shards at one instant (`node.replication.checkpoints.cuts`)."""
 
 from __future__ import annotations
 

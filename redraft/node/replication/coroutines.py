@@ -85,6 +85,18 @@ def sleep(node: NodeState[ShardState], milliseconds: int) -> Future[None]:
     return future
 
 
+async def is_done_within(node: NodeState[ShardState], milliseconds: int, future: Future[T]) -> bool:
+    """Wait for a future for some time, without cancelling it."""
+    if not future.is_done:
+        future.on_done = wake = partial((woken := Future[None]()).set, None)
+        timer = node.scheduler.timers.at(node.clock.monotonic_ns() + milliseconds * 1_000_000, wake)
+        try:
+            await woken
+        finally:
+            timer.cancel()
+    return future.is_done
+
+
 async def within(node: NodeState[ShardState], milliseconds: int, coroutine: Coroutine[Any, Any, T], error: str) -> T:
     """Run a coroutine. Raises CommandError, with the text `error` if the node has run for this long meanwhile."""
     task = Task(node, coroutine)

@@ -85,7 +85,7 @@ class ShardContext(ShardDispatch):
         )
         self.lifecycle = ReplicaLifecycle(node, self, self.delivery, self.repair, storage)
         self.ready_loop = ReadyLoop(node, self, self.delivery, self.lifecycle, self.repair, self.reads, self.forwarder)
-        self.effect_files = storage.effect_files
+        self.effect_files, self.link_image = storage.effect_files, storage.link
         self.index_saver = IndexSaver(node, shard, self.flusher, storage)
         self.indexer = Indexer(
             node,

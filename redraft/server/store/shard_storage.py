@@ -22,6 +22,7 @@ from redraft.keyspace.cache.value_cache import NO_LIMIT
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.replica.flush.storage import ImageDigest, ImageWriter, ShardStorage
 from redraft.raft.messages import NON_MEMBER, ConfState, SnapshotMeta
+from redraft.server.store.checkpoint import DiskCheckpoint
 from redraft.server.store.image_state import (
     digest_of,
     meta_of,
@@ -288,6 +289,15 @@ class DiskShardStorage:
         taken = self.copy_to(directory)
         verify_checkpoint(directory, taken)
         return taken
+
+    def link(self, name: str) -> DiskCheckpoint:
+        """Like `copy_to`, beside the image."""
+        directory = self.image.path.with_name(EXPORT_PREFIX + name)
+        try:
+            return DiskCheckpoint(directory, self.copy_to(directory))
+        except StorageError:
+            shutil.rmtree(directory, ignore_errors=True)
+            raise
 
     def copy_to(self, directory: Path) -> SnapshotMeta:
         """Like `checkpoint`, without verification."""

@@ -4,7 +4,7 @@
 $EOF:<40-byte marker> CRLF <RDB file, or bare RDB records> <the same marker>
 ```
 
-Each shard is flushed and checkpointed; several shards at one cut (`cut_checkpoints`). If no cut can be made, as on a
+Each shard is flushed and checkpointed; several shards at one cut (`checkpoints.cuts`). If no cut can be made, as on a
 node without a quorum, SYNC sends the local replicas provided that they agree on their transactions. A thread encodes
 one chunk at a time, after the client has read the previous one. A slow client thus costs disk space but no memory.
 
@@ -30,17 +30,20 @@ from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT, GroupId
 from redraft.keyspace.ownership import Ownership
 from redraft.keyspace.transactions import missing_commits
 from redraft.node.node import Node
+from redraft.node.replication.checkpoints import rdb_records
+from redraft.node.replication.checkpoints.cuts import MissedCutError
+from redraft.node.replication.coroutines import Task
 from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.node.sessions.sync_request import EVERYTHING, MAX_CUT_ATTEMPTS, NEEDS_FORMAT, CutPosition, RdbContents
+from redraft.node.transactions.cut import Cut
 from redraft.rdb import file_writer
-from redraft.rdb.formats import Format
+from redraft.rdb.formats import Format, oldest_format
 from redraft.resp.reply import OK
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.connection import Connection
+from redraft.server.store.checkpoint import DiskCheckpoint
 from redraft.server.store.shard_storage import EXPORT_PREFIX, DiskShardStorage
 from redraft.server.store.snapshot_files import File, list_files
-from redraft.server.transfer.cut_checkpoints import CutCheckpoints, MissedCutError
-from redraft.server.transfer.rdb_records import point_in, records, required_format
 from redraft.shard.shard import FlushPoint
 from redraft.slots import in_ranges
 from redraft.storage.rocks import translated
@@ -53,7 +56,6 @@ STALL_SECONDS = 60.0
 """An export is aborted if the client reads nothing for this long."""
 POLL_SECONDS = 0.5
 """Poll interval for deleting a checkpoint that is no longer in use."""
-CHUNK_BYTES = 256 * 1024
 BACKOFF_SECONDS = (0.001, 0.05)
 """Minimum and maximum poll interval while a client reads a chunk."""
 
@@ -79,7 +81,7 @@ class CheckpointExporter:
         self._start = start
         self._pinned: dict[Session, Path] = {}
         """The checkpoint directory pinned by each session."""
-        self._cuts = CutCheckpoints(node, storages, reactor.wake)
+        self._cuts = node.replication.copies.cuts
         self._tokens: dict[Session, bytes] = {}
         """The cut for which each session has reserved shards."""
         self._semaphore = trio.Semaphore(MAX_CONCURRENT)
@@ -105,8 +107,8 @@ class CheckpointExporter:
         """Start the export of a shard's checkpoint at a cut."""
 
         async def send() -> None:
-            directory = await self._cuts.checkpoint(cut.token, group, cut.log_index)
-            await self._send(session, [directory], [group], parts, is_file=False)
+            checkpoint = await self._at_cut(cut.token, group, cut.log_index)
+            await self._send(session, [checkpoint], [group], parts, is_file=False)
 
         self._start(partial(self._reply, session, send))
 
@@ -122,8 +124,47 @@ class CheckpointExporter:
             raise CommandError("ERR no such file: create a checkpoint with REDRAFT IMAGE first")
         self._start(partial(self._read, session, path, offset, size))
 
+    @asynccontextmanager
+    async def _reserved(self, session: Session, token: bytes, groups: Sequence[GroupId]) -> AsyncIterator[None]:
+        """Enter when the replicas are ready for a cut, and delete their checkpoints on exit."""
+        reservation, is_ready = self._cuts.reserve(token, groups), trio.Event()
+        reservation.ready.on_done = is_ready.set
+        self._reactor.wake()
+        try:
+            while not (is_ready.is_set() or session.closed):
+                with trio.move_on_after(POLL_SECONDS):
+                    await is_ready.wait()
+            yield
+        finally:
+            if not reservation.is_released:
+                self._cuts.release(token)
+            self._reactor.wake()
+
+    async def _cut(self, session: Session, token: bytes) -> Cut | CommandError:
+        send, receive = trio.open_memory_channel[Cut | CommandError](1)
+        self._node.transactions.cut(session, token, send.send_nowait)
+        self._reactor.wake()
+        return await receive.receive()
+
+    async def _at_cut(self, token: bytes, group: GroupId, index: int) -> DiskCheckpoint:
+        """Run `CutCheckpoints.checkpoint` in the node's ticks. Raises MissedCutError, StorageError."""
+
+        async def outcome() -> object:
+            try:
+                return await self._cuts.checkpoint(token, group, index)
+            except StorageError as error:
+                return error
+
+        task, is_done = Task(self._node, outcome()), trio.Event()
+        task.on_done = is_done.set
+        self._reactor.wake()
+        await is_done.wait()
+        if isinstance(task.result, DiskCheckpoint):
+            return task.result
+        raise MissedCutError(group) if isinstance(task.result, MissedCutError) else StorageError(str(task.result))
+
     async def _hold_cut(self, session: Session, token: bytes, groups: Sequence[GroupId]) -> None:
-        async with self._cuts.reserved(session, token, groups):
+        async with self._reserved(session, token, groups):
             self._answer(session, OK)
             while not session.closed and self._tokens.get(session) == token:
                 session.last_active_ms = self._node.clock.monotonic_ns() // 1_000_000  # exempt from `timeout`
@@ -134,19 +175,19 @@ class CheckpointExporter:
     async def _pin(self, session: Session, group: GroupId, cut: CutPosition | None) -> None:
         try:
             if cut is not None:
-                await self._serve_files(session, group, await self._cuts.checkpoint(cut.token, group, cut.log_index))
+                await self._serve_files(session, group, await self._at_cut(cut.token, group, cut.log_index))
             else:
-                async with self._current_checkpoints([group]) as (directory,):
-                    await self._serve_files(session, group, directory)
+                async with self._current_checkpoints([group]) as (checkpoint,):
+                    await self._serve_files(session, group, checkpoint)
         except StorageError as error:
             self._fail(session, error)
 
-    async def _serve_files(self, session: Session, group: GroupId, directory: Path) -> None:
+    async def _serve_files(self, session: Session, group: GroupId, checkpoint: DiskCheckpoint) -> None:
         """Reply with a checkpoint's manifest, and wait until the session has finished with it. Raises StorageError."""
-        point, files = await trio.to_thread.run_sync(_files_of, directory)
+        point, files = await trio.to_thread.run_sync(_files_of, checkpoint)
         applied, slots = point.applied, [list(pair) for pair in self._ownership(group, point).whole()]
         manifest = [[file.name.encode(), file.size, file.crc] for file in files]
-        self._pinned[session] = directory
+        directory = self._pinned[session] = checkpoint.directory
         self._answer(session, [applied.index, applied.term, applied.time_ms, manifest, slots])
         while not session.closed and self._pinned.get(session) is directory:
             await trio.sleep(POLL_SECONDS)
@@ -187,12 +228,12 @@ class CheckpointExporter:
             self._require_no_migration()
             token = os.urandom(16)
             with suppress(MissedCutError) if attempts_left else nullcontext():
-                async with self._cuts.reserved(session, token, groups):
-                    if isinstance(cut := await self._cuts.cut(session, token), CommandError):
+                async with self._reserved(session, token, groups):
+                    if isinstance(cut := await self._cut(session, token), CommandError):
                         break
-                    directories = [await self._cuts.checkpoint(token, group, cut.indexes[group]) for group in groups]
-                    await self._require_all_slots(groups, directories)
-                    await self._send(session, directories, groups, parts, is_file=True)
+                    checkpoints = [await self._at_cut(token, group, cut.indexes[group]) for group in groups]
+                    await self._require_all_slots(groups, checkpoints)
+                    await self._send(session, checkpoints, groups, parts, is_file=True)
                     return
         log.warning("exporting the local replicas to %s, which may be stale: %s", session.address, cut)
         await self._send_current(session, groups, parts, is_file=True)
@@ -201,25 +242,23 @@ class CheckpointExporter:
         self, session: Session, groups: Sequence[GroupId], parts: RdbContents, *, is_file: bool
     ) -> None:
         """Send the local replicas without coordination. Raises StorageError."""
-        async with self._current_checkpoints(groups) as directories:
+        async with self._current_checkpoints(groups) as checkpoints:
             if is_file:
                 self._require_no_migration()
-                points = await self._require_all_slots(groups, directories)
+                points = await self._require_all_slots(groups, checkpoints)
                 if parts.keys and any(missing_commits({group: each.keyspace.ledger for group, each in points.items()})):
                     raise StorageError("this node has only part of a transaction: retry when all shards have leaders")
-            await self._send(session, directories, groups, parts, is_file=is_file)
+            await self._send(session, checkpoints, groups, parts, is_file=is_file)
 
     @asynccontextmanager
-    async def _current_checkpoints(self, groups: Sequence[GroupId]) -> AsyncIterator[list[Path]]:
+    async def _current_checkpoints(self, groups: Sequence[GroupId]) -> AsyncIterator[list[DiskCheckpoint]]:
         """Checkpoint everything applied so far, one shard after another. Raises StorageError."""
         async with self._semaphore:
             number = self._free.pop()
             directories = [self._storages[group].image.path.parent / f"{EXPORT_PREFIX}{number}" for group in groups]
             try:
                 await self._flush(groups)
-                for group, directory in zip(groups, directories, strict=True):
-                    await self._checkpoint(group, directory)
-                yield directories
+                yield [await self._checkpoint(*each) for each in zip(groups, directories, strict=True)]
             finally:
                 self._free.append(number)
                 for directory in directories:
@@ -235,7 +274,7 @@ class CheckpointExporter:
             if failure := await receive.receive():
                 raise DiskFullError(failure)
 
-    async def _checkpoint(self, group: GroupId, directory: Path) -> None:
+    async def _checkpoint(self, group: GroupId, directory: Path) -> DiskCheckpoint:
         """Create a verified checkpoint of a shard. Raises StorageError, also if the replica was dropped meanwhile."""
         copy, meta = partial(self._storages[group].checkpoint, directory), None
         try:
@@ -247,6 +286,7 @@ class CheckpointExporter:
             meta = await trio.to_thread.run_sync(copy)
         if not meta.conf.has(self._node.id):
             raise StorageError(f"this node has no replica of shard {group} any more: retry")
+        return DiskCheckpoint(directory, meta)
 
     def _ownership(self, group: GroupId, point: FlushPoint) -> Ownership:
         return point.keyspace.ownership or Ownership(self._node.slot_map.initial_slots(group))
@@ -256,40 +296,40 @@ class CheckpointExporter:
             raise StorageError(_MIGRATING)
 
     async def _require_all_slots(
-        self, groups: Sequence[GroupId], directories: Sequence[Path]
+        self, groups: Sequence[GroupId], checkpoints: Sequence[DiskCheckpoint]
     ) -> dict[GroupId, FlushPoint]:
         """Return the checkpoints' positions. Raises StorageError unless they cover each slot exactly once, since the
         metadata may be stale."""
         points = {
-            group: await trio.to_thread.run_sync(point_in, directory)
-            for group, directory in zip(groups, directories, strict=True)
+            group: await trio.to_thread.run_sync(checkpoint.point)
+            for group, checkpoint in zip(groups, checkpoints, strict=True)
         }
         slots = [slot for group, point in points.items() for slot in in_ranges(self._ownership(group, point).slots)]
         if sorted(slots) != list(range(SLOT_COUNT)):
             raise StorageError(_MIGRATING)
         return points
 
-    async def _has_functions(self, group: GroupId, directory: Path) -> bool:
+    async def _has_functions(self, group: GroupId, checkpoint: DiskCheckpoint) -> bool:
         """Whether a checkpoint supplies the functions, which all shards with slots have. Raises StorageError."""
         if not self._node.transactions.is_enabled:
             return group == FIRST_SHARD_GROUP  # as on older nodes
-        return self._ownership(group, await trio.to_thread.run_sync(point_in, directory)).owns(0)
+        return self._ownership(group, await trio.to_thread.run_sync(checkpoint.point)).owns(0)
 
     async def _send(
         self,
         session: Session,
-        directories: Sequence[Path],
+        checkpoints: Sequence[DiskCheckpoint],
         groups: Sequence[GroupId],
         parts: RdbContents,
         *,
         is_file: bool,
     ) -> None:
         contents = {
-            directory: parts._replace(functions=parts.functions and await self._has_functions(group, directory))
-            for directory, group in zip(directories, groups, strict=True)
+            checkpoint: parts._replace(functions=parts.functions and await self._has_functions(group, checkpoint))
+            for checkpoint, group in zip(checkpoints, groups, strict=True)
         }
         now_ms = time.time_ns() // 1_000_000
-        rdb_format = await trio.to_thread.run_sync(_choose_format, directories, parts, now_ms)
+        rdb_format = await trio.to_thread.run_sync(_choose_format, checkpoints, parts, now_ms)
         try:
             await self._stream(session, _chunks(contents, rdb_format, now_ms, is_file=is_file))
         except StorageError:
@@ -321,33 +361,36 @@ class CheckpointExporter:
             registry.outgoing[session] = None
 
 
-def _choose_format(directories: Sequence[Path], parts: RdbContents, now_ms: int) -> Format:
+def _choose_format(checkpoints: Sequence[DiskCheckpoint], parts: RdbContents, now_ms: int) -> Format:
     """The format of an export, which must be known before its first byte. Raises StorageError."""
-    required = required_format(directories if parts.keys and not parts.is_lossy else (), now_ms)
+    needed = rdb_records.requirements_of(checkpoints if parts.keys and not parts.is_lossy else (), now_ms)
+    required = oldest_format(needed.features)
     chosen = parts.rdb_format or required
     if not required.features <= chosen.features:
         raise _FormatTooOldError(NEEDS_FORMAT + required.name)
     return chosen
 
 
-def _files_of(directory: Path) -> tuple[FlushPoint, list[File]]:
+def _files_of(checkpoint: DiskCheckpoint) -> tuple[FlushPoint, list[File]]:
     """Return a checkpoint's flush point and files. Raises StorageError."""
-    point = point_in(directory)
-    with translated(f"reading {directory}"):
-        return point, list_files(directory)
+    point = checkpoint.point()
+    with translated(f"reading {checkpoint.directory}"):
+        return point, list_files(checkpoint.directory)
 
 
-def _chunks(contents: dict[Path, RdbContents], rdb_format: Format, now_ms: int, *, is_file: bool) -> Iterator[bytes]:
+def _chunks(
+    contents: dict[DiskCheckpoint, RdbContents], rdb_format: Format, now_ms: int, *, is_file: bool
+) -> Iterator[bytes]:
     """Encode checkpoints as chunks of an RDB file, or of bare RDB records. Raises StorageError."""
     buffer = bytearray()
     file = file_writer.FileWriter(buffer.extend, rdb_format) if is_file else None
     add = buffer.extend if file is None else file.add
     if file is not None:
         file.add(file_writer.origin(rdb_format, now_ms // 1000))
-    for directory, parts in contents.items():
-        for record in records(directory, parts, rdb_format, now_ms):
-            add(record)
-            if len(buffer) >= CHUNK_BYTES:
+    for checkpoint, parts in contents.items():
+        for chunk in rdb_records.chunks(checkpoint, parts, rdb_format, now_ms):
+            add(chunk)
+            if len(buffer) >= rdb_records.CHUNK_BYTES:
                 yield bytes(buffer)
                 buffer.clear()
     if file is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
+from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol
 
 from redraft.ids import Index
@@ -47,6 +48,35 @@ class DerivedFiles(Protocol):
         """Delete all other files. Slow. Raises OSError."""
 
 
+class CheckpointContents(NamedTuple):
+    """An open checkpoint."""
+
+    point: FlushPoint
+    items: Callable[[], Iterable[tuple[bytes, bytes]]]
+    """Iterates over the records in key order."""
+    read: Callable[[bytes], bytes | None]
+    pause: Callable[[], None]
+    """Lets the node's thread run."""
+
+
+class Checkpoint(Protocol):
+    """An immutable copy of an image. Its methods are slow, may run in any thread, and raise StorageError."""
+
+    index: Index
+
+    def verify(self) -> None:
+        """Raise CorruptDataError unless all records and pages are intact."""
+
+    def point(self) -> FlushPoint:
+        """Its position and metadata."""
+
+    def open(self) -> AbstractContextManager[CheckpointContents]:
+        """Open it for reading."""
+
+    def delete(self) -> None:
+        """Free its space."""
+
+
 class ShardStorage(Protocol):
     """A shard's disk operations other than Raft's own log access; implemented by the storage layer."""
 
@@ -77,6 +107,9 @@ class ShardStorage(Protocol):
     def new_image(self, source: ShardStorage | None = None) -> ImageWriter:
         """Start writing a complete image, which replaces the current one when finished. It shares files with the image
         of `source` where the records are identical. Raises CorruptDataError."""
+
+    def link(self, name: str) -> Checkpoint:
+        """Checkpoint the image under an unused name. Slow; may run in any thread. Raises StorageError."""
 
     def shared_files(self) -> set[tuple[int, int]]:
         """The device and inode of each of the image's files that has another hard link."""
