@@ -16,19 +16,21 @@ Rules for handlers:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from random import Random
 from typing import Any, TypeVar
 
 from redraft.commands import errors
 from redraft.commands.access_recorder import AccessRecorder
+from redraft.commands.effect_buffer import EffectBuffer
 from redraft.commands.events import Call
 from redraft.commands.tally import Tally
 from redraft.errors import CommandError
 from redraft.keyspace.database import Database
 from redraft.keyspace.key_cursors import KeyCursors
 from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.replication import ReplicationState
+from redraft.keyspace.replication import ReplicationState, Role
 from redraft.keyspace.waiters import Waiter
 from redraft.levels import KEEPS_REDIS_7, NEWEST, REDIS_8_FORMATS, SHARED_WAITS
 from redraft.redis_version import NEWEST_REDIS, RedisVersion
@@ -51,10 +53,13 @@ class Context:
         "_entry_level",
         "_random",
         "accesses",
+        "applies_effects",
+        "apply_effects",
         "call",
         "clock_ms",
         "database",
         "db",
+        "effects",
         "extends_replies",
         "has_redis_8_formats",
         "in_transaction",
@@ -86,7 +91,7 @@ class Context:
         self.now_ms = 0
         """The replicated time that decides expiry: this entry's timestamp, or the last entry's for a read."""
         self.clock_ms = 0
-        """The current time, used only to report durations such as TTLs and idle times."""
+        """The current time, for durations such as TTLs and idle times. It never decides expiry."""
         self.level = self._entry_level = NEWEST
         """The feature level whose semantics apply: the entry's for a write, and the newest for a read. Compare it only
         with levels that have their own entry format (`shard.entry`)."""
@@ -121,6 +126,32 @@ class Context:
         self.served: list[tuple[int, Any]] = []
         """(token, reply) for each unblocked command, for the node to deliver."""
         self.on_replication_changed: Callable[[], None] = lambda: None
+        self.effects: EffectBuffer | None = None
+        """Set while committed writes are recorded for followers (`commands.effect_rules`)."""
+        self.applies_effects = False
+        self.apply_effects: Callable[[bytes], str] | None = None
+        """Executes a source's effects, and returns their first error, if any."""
+
+    def add_effect(self, *call: bytes, needs: int = 0) -> None:
+        """Record a change of the selected database. Callers first check `effects`."""
+        if (effects := self.effects) is not None:
+            (effects.calls if effects.database == self.database else effects.select(self.database)).append(call)
+            effects.needs |= needs
+
+    @contextmanager
+    def applying_effects(self) -> Iterator[None]:
+        """In this block, commands come from a source cluster: nothing has expired, and no deadline is in the past."""
+        saved = self.now_ms, self.in_transaction
+        self.now_ms, self.in_transaction, self.applies_effects = 0, True, True
+        try:
+            yield
+        finally:
+            (self.now_ms, self.in_transaction), self.applies_effects = saved, False
+
+    @property
+    def is_read_only(self) -> bool:
+        """Whether the cluster's role forbids all changes to keys, even their expiry."""
+        return self.keyspace.library.replication.role is not Role.PRIMARY and not self.applies_effects
 
     def set_replication(self, state: ReplicationState) -> None:
         """Replace the shard's replication state."""

@@ -88,7 +88,10 @@ def geoadd(context: Context, argv: list[bytes]) -> Any:
     scored = [b"ZADD", argv[1], *argv[2:at]]
     for index in range(at, len(argv), 3):
         scored += [b"%d" % geohash.score_of(position_of(argv[index], argv[index + 1])), argv[index + 2]]
-    return sorted_sets.zadd(context, scored)
+    changes, reply = context.db.changes, sorted_sets.zadd(context, scored)
+    if context.effects is not None and context.db.changes != changes:
+        context.add_effect(*scored)
+    return reply
 
 
 @_read(

@@ -70,18 +70,21 @@ class HashEditor(HashView):
     def remove_expired(self, limit: int) -> int:
         """Remove up to `limit` expired fields, and return the count."""
         by_position = self._context.level >= EXPIRY_BY_POSITION
-        if count := self.value.remove_expired(self.now_ms, limit, by_position=by_position):
-            self._on_expired(count)
+        fields = self.value.expired_fields(self.now_ms, limit, by_position=by_position)
+        if count := self.value.remove_in_order(fields):
+            self._on_expired(fields, count)
             self._reindex()
         return count
 
     def _remove_if_expired(self, field: bytes) -> None:
         if field not in self and field in self.value:
-            self._on_expired(self.value.remove_in_order([field]))
+            self._on_expired([field], self.value.remove_in_order([field]))
 
-    def _on_expired(self, count: int) -> None:
+    def _on_expired(self, fields: list[bytes], count: int) -> None:
         context = self._context
         context.db.expired_fields += count
+        if context.effects is not None:
+            context.add_effect(b"HDEL", self._key, *fields)
         if context.call is not None and not self._has_emitted:
             self._has_emitted = True
             context.call.events.append(Event("h", b"hexpired", context.database, self._key))

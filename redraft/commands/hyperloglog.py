@@ -100,13 +100,15 @@ def _is_read_only(peek: Callable[[bytes], Any], argv: list[bytes]) -> bool:
 def pfcount(context: Context, argv: list[bytes]) -> Any:
     if len(argv) > 2:
         return _estimate(_merged(_lookup(context, key) for key in argv[1:]))
-    held = _checked(context, context.string_parts_for_write(argv[1]))
+    is_read_only = context.is_read_only
+    held = _checked(context, (context.string_parts if is_read_only else context.string_parts_for_write)(argv[1]))
     if held is None:
         return 0
     count = hyperloglog.maybe_cached_count(held)
     if count is None:
         count = _estimate(_planes(held))
-        hyperloglog.cache_count(mutable_buffer(context, argv[1], held), count)
+        if not is_read_only:
+            hyperloglog.cache_count(mutable_buffer(context, argv[1], held), count)
     return count
 
 

@@ -118,6 +118,8 @@ def _reap(
     """Run a cycle of active expiry. Keys in hidden slots count against `limit`, but only their owner removes them."""
     database, now_ms = context.db, context.now_ms
     context.keyspace.idempotency_records.delete_expired(now_ms, limit)
+    if context.is_read_only:
+        return 0
     hidden = context.keyspace.hidden() if context.level >= OWNER_EXPIRY else frozenset()
     if not (hidden or locked):
         return database.delete_expired(now_ms, limit) + remove_expired_fields(context, limit)
@@ -134,7 +136,7 @@ def _reap(
     complexity="O(N) with N keys removed",
 )  # fmt: skip
 def evict(context: Context, argv: list[bytes]) -> int:
-    keys = argv[3:]
+    keys = [] if context.is_read_only else argv[3:]
     if argv[2] == b"VOLATILE":
         keys = [key for key in keys if context.db.deadline(key) is not None]
     return sum([context.delete(key) for key in keys])

@@ -6,14 +6,16 @@ from functools import partial
 
 import msgspec
 
-from redraft.commands import parse
+from redraft.commands import errors, parse
+from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.keyspace.ownership import has_slots
-from redraft.keyspace.replication import ReplicationState, decode_state, encode
+from redraft.keyspace.replication import ReplicationState, Role, decode_state, encode
 from redraft.levels import OUTGOING_STREAM
 from redraft.resp.reply import OK, Status
+from redraft.slots import key_slot
 
 ANY_VERSION = -1
 OUTDATED = "TRYAGAIN the replication state has changed meanwhile"
@@ -22,6 +24,10 @@ DIVERGED = "ERR a write of the source failed at the standby: "
 READ_STATE = [b"REDRAFT", b"REPLICATION-STATE"]
 INSTALL = b"*2\r\n$7\r\nREDRAFT\r\n$7\r\nINSTALL\r\n"
 """The effect that replaces all data by the staged copy, and drops the functions and indexes."""
+READ_RECORDS = [b"REDRAFT", b"RECORDS"]
+_FOR_CLIENTS = {
+    f"redraft|{name}" for name in ("store", "functions", "unload", "receipt", "index", "alias", "drop-index")
+}
 
 _internal = partial(command, group="server", since="7.0.0", internal=True, level=OUTGOING_STREAM)
 
@@ -44,9 +50,27 @@ decode_report = msgspec.msgpack.Decoder(Report).decode
 def read_state(context: Context, argv: list[bytes]) -> bytes:
     keyspace = context.keyspace
     library, ownership = keyspace.library, keyspace.ownership
-    has_data = library.functions or library.indexes or any(map(len, keyspace.databases.values()))
+    has_data = library.functions or library.indexes or any(map(len, keyspace.visible_databases().values()))
     last_epoch = 0 if ownership is None or has_slots(ownership) else ownership.epoch
     return encode(Report(library.replication, ownership is None or bool(ownership.slots), last_epoch, not has_data))
+
+
+decode_records = msgspec.msgpack.Decoder(list[tuple[int, bytes, bytes]]).decode
+
+
+@_internal(
+    "REDRAFT RECORDS", -3, flags="readonly admin",
+    summary="Get the records of keys in all databases, even if they have expired: <key> [<key> ...]",
+)  # fmt: skip
+def read_records(context: Context, argv: list[bytes]) -> bytes:
+    hidden, databases = context.keyspace.hidden(), context.keyspace.visible_databases().items()
+    keys = [key for key in argv[2:] if key_slot(key) not in hidden]
+    return encode([(number, key, each.record(key)) for number, each in databases for key in keys if key in each])
+
+
+def is_fenced(command: Command) -> bool:
+    """Whether only a primary executes a command: it is a client's write, or is logged for one."""
+    return command.name in _FOR_CLIENTS if command.internal else "write" in command.flags
 
 
 def apply_call(expected: int, state: ReplicationState, effects: bytes) -> list[bytes]:
@@ -59,7 +83,26 @@ def apply_call(expected: int, state: ReplicationState, effects: bytes) -> list[b
     summary="If the replication state has a version, apply effects and replace it: <version> <state> <effects>",
 )  # fmt: skip
 def apply(context: Context, argv: list[bytes]) -> Status:
-    if parse.integer(argv[2]) not in (ANY_VERSION, context.keyspace.library.replication.version):
+    keyspace, old, selected = context.keyspace, context.keyspace.library.replication, context.database
+    if parse.integer(argv[2]) not in (ANY_VERSION, old.version):
         raise CommandError(OUTDATED)
-    context.set_replication(decode_state(argv[3]))
+    assert context.apply_effects is not None
+    new, failure = decode_state(argv[3]), context.apply_effects(argv[4]) if argv[4] else ""
+    for staging in filter(None, (old.staging, new.staging)) if new.staging != old.staging else ():
+        for number in [each for each in keyspace.databases if each >= staging]:
+            keyspace.flush_database(number)
+    context.select(selected)
+    if old.role is Role.PRIMARY and new.role is not Role.PRIMARY:
+        _unblock_writers(context)
+    # The error may be lost with its node. `Register.read` then finds the difference between the shards.
+    context.set_replication(msgspec.structs.replace(new, needs_copy=True) if failure else new)
+    if failure:
+        raise CommandError(f"{DIVERGED}{failure}")
     return OK
+
+
+def _unblock_writers(context: Context) -> None:
+    for waiter in context.keyspace.waiters.replicated():
+        if waiter.consumes:
+            context.keyspace.remove_waiter(waiter.token)
+            context.served.append((waiter.token, CommandError(errors.UNBLOCKED_BY_CHANGE)))

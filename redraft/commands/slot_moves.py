@@ -282,7 +282,7 @@ def _import_records(
             database.delete(key)
             continue
         shifted = with_shifted_fields(record, offset_ms)
-        if number.endswith(CONTINUATION_SUFFIX) and _add(database, key, shifted, now_ms):
+        if number.endswith(CONTINUATION_SUFFIX) and add_portion(database, key, shifted, now_ms):
             continue
         value, deadline_ms = from_untrusted(shifted)
         database.put(key, value, keeps_deadline=False)
@@ -296,11 +296,7 @@ def _database(context: Context, word: bytes) -> Database:
     keyspace = context.keyspace
     if word == IDEMPOTENCY_DB:
         return keyspace.records_for_write()
-    if (number := parse.positive(word)) >= len(keyspace.generations):
-        limit = keyspace.limit
-        keyspace.set_limit(number + 1)
-        keyspace.limit = limit  # only REDRAFT DATABASES changes how many databases clients may name
-    return keyspace.database(number)
+    return keyspace.ensure_database(parse.positive(word))
 
 
 def _record_access(context: Context, database: Database, keys: list[bytes]) -> None:
@@ -309,7 +305,7 @@ def _record_access(context: Context, database: Database, keys: list[bytes]) -> N
         context.accesses.note_writes(database, keys)
 
 
-def _add(database: Database, key: bytes, record: bytes, now_ms: int) -> bool:
+def add_portion(database: Database, key: bytes, record: bytes, now_ms: int) -> bool:
     """Append the next portion to a value, unless the key is gone or has expired by `now_ms`.
 
     Returns False if the portion must be stored as a new hash, because the fields of all earlier ones may have expired.

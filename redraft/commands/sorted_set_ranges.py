@@ -310,7 +310,9 @@ def _remove_range(context: Context, key: bytes, wanted: _RankRange | _ScoreRange
         return 0
     if len(span) == len(held.members):
         context.delete(key)
-        return len(span)
-    context.db.begin_change(key, held)
-    held.remove_span(span)
+    else:
+        context.db.begin_change(key, held)
+        held.remove_span(span)
+    if context.effects is not None:  # a lexical range of unequal scores depends on the encoding
+        context.add_effect(b"ZREMRANGEBYRANK", key, b"%d" % span[0], b"%d" % span[-1])
     return len(span)

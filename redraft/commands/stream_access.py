@@ -45,9 +45,13 @@ def mutable_group(
     return stream, stream.groups.changing(name)
 
 
-def touch_consumer(context: Context, key: bytes, group: Group, consumer: bytes, *, is_active: bool = True) -> None:
+def touch_consumer(
+    context: Context, key: bytes, name: bytes, group: Group, consumer: bytes, *, is_active: bool = True
+) -> None:
     """Record that a consumer was seen, and emit the event if it is new. It `is_active` if it is assigned an entry."""
-    is_new = group.touch_consumer(consumer, context.now_ms, is_active=is_active or context.level < REDIS_8)
+    is_new = group.touch_consumer(consumer, context.clock_ms, is_active=is_active or context.level < REDIS_8)
+    if is_new and context.effects is not None:
+        context.add_effect(b"XGROUP", b"CREATECONSUMER", key, name, consumer)
     if is_new and context.call is not None:
         context.call.emit("t xgroup-createconsumer", key)
 
@@ -58,10 +62,10 @@ def record_poll(context: Context, key: bytes, name: bytes, group: Group, consume
         return
     if consumer not in group.seen_ms:
         _, group = mutable_group(context, key, name)
-        touch_consumer(context, key, group, consumer, is_active=False)
-    elif context.now_ms - group.last_attempt_ms(consumer) >= POLL_RESOLUTION_MS:
+        touch_consumer(context, key, name, group, consumer, is_active=False)
+    elif context.clock_ms - group.last_attempt_ms(consumer) >= POLL_RESOLUTION_MS:
         _, group = mutable_group(context, key, name, changes=0)
-        group.polled_ms[group.stored_name(consumer)] = context.now_ms
+        group.polled_ms[group.stored_name(consumer)] = context.clock_ms
 
 
 def next_order(context: Context, group: Group) -> int:

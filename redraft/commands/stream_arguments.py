@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from redraft.commands import errors, parse
+from redraft.commands import errors, parse, stream_effects
 from redraft.commands.context import Context
 from redraft.commands.timeouts import SAFE_TIMEOUT_MS, check_deadline
 from redraft.errors import CommandError
@@ -98,15 +98,20 @@ class Trim(msgspec.Struct, frozen=True):
     limit: int
     policy: bytes
 
-    def apply(self, stream: Stream) -> int:
+    def apply(self, context: Context, key: bytes, stream: Stream) -> int:
         """Trim the stream and return the number of entries deleted."""
         if self.policy == KEEPREF:
-            return stream.trim(self.max_length, self.min_id, whole_nodes=self.whole_nodes, limit=self.limit)
+            deleted = stream.trim(self.max_length, self.min_id, whole_nodes=self.whole_nodes, limit=self.limit)
+            if deleted and context.effects is not None:
+                context.add_effect(b"XTRIM", key, b"MAXLEN", b"%d" % stream.size)
+            return deleted
         deleted, ids = 0, stream.trim_entries(self.max_length, self.min_id, self.limit, only_acked=self.policy == ACKED)
         while some := list(islice(ids, TRIMMED_IDS)):
             deleted += len(some)
+            if context.effects is not None:
+                stream_effects.record_trimmed(context, key, stream, some)
             if self.policy == DELREF:
-                stream.delete_references(some)
+                stream_effects.delete_references(context, key, stream, some)
         return deleted
 
 

@@ -6,7 +6,7 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from redraft.commands import errors, parse
+from redraft.commands import errors, parse, stream_effects
 from redraft.commands.context import Context
 from redraft.commands.grammar import Converter, Grammar, Option, bounded, counted
 from redraft.commands.stream_access import (
@@ -119,7 +119,7 @@ def xclaim(context: Context, argv: list[bytes]) -> Any:
             numbers.append(strict_id(word))
         except CommandError:
             break
-    now_ms = context.now_ms
+    now_ms = context.clock_ms
     options = _XCLAIM.parse(argv, 5 + len(numbers), now_ms)
     delivered_ms, deliveries = options.get(b"time", now_ms), options.get(b"retrycount", -1)
     if not 0 <= delivered_ms <= now_ms:
@@ -127,13 +127,16 @@ def xclaim(context: Context, argv: list[bytes]) -> Any:
     stream, group = mutable_group(context, argv[1], argv[2], changes=0)
     before = group.last_id, len(group.pending)
     group.last_id = max(group.last_id, options.get(b"lastid", 0))
+    if context.effects is not None and group.last_id != before[0]:
+        stream_effects.record_group(context, argv[1], argv[2], group)
     consumer = argv[3]
     claimed = ReplyBuilder(context.replies, is_measured=len(numbers) > 1)
     for number in numbers:
         pending = group.pending.get(number)
         fields = stream.maybe_entry(number)
         if fields is None:
-            group.forget(number)
+            if group.forget(number) and context.effects is not None:
+                stream_effects.record_entry(context, argv[1], argv[2], group, number)
             continue
         if pending is None:
             if b"force" not in options:
@@ -145,8 +148,10 @@ def xclaim(context: Context, argv: list[bytes]) -> Any:
             count = deliveries
         else:
             count = pending.deliveries if b"justid" in options else next_delivery_count(context, pending)
-        touch_consumer(context, argv[1], group, consumer)
+        touch_consumer(context, argv[1], argv[2], group, consumer)
         group.assign(number, Pending(consumer, delivered_ms, count, next_order(context, group)))
+        if context.effects is not None:
+            stream_effects.record_entry(context, argv[1], argv[2], group, number)
         claimed.append(format_id(number) if b"justid" in options else format_entry((number, fields)))
     record_poll(context, argv[1], argv[2], group, consumer)
     context.db.changes += bool(claimed) or (group.last_id, len(group.pending)) != before
@@ -188,13 +193,17 @@ def xautoclaim(context: Context, argv: list[bytes]) -> Any:
         pending = group.pending[number]
         if fields is None:
             group.forget(number)
+            if context.effects is not None:
+                stream_effects.record_entry(context, argv[1], argv[2], group, number)
             deleted.append(format_id(number))
             continue
         if min_idle_ms and pending.consumer is not None and now_ms - pending.delivered_ms < min_idle_ms:
             continue
         deliveries = pending.deliveries if just_ids else next_delivery_count(context, pending)
-        touch_consumer(context, argv[1], group, consumer)
+        touch_consumer(context, argv[1], argv[2], group, consumer)
         group.assign(number, Pending(consumer, now_ms, deliveries, next_order(context, group)))
+        if context.effects is not None:
+            stream_effects.record_entry(context, argv[1], argv[2], group, number)
         claimed.append(format_id(number) if just_ids else format_entry((number, fields)))
     if not following and examined:
         following = next(group.pending.irange(examined[-1] + 1, MAX_ID), 0)
@@ -235,6 +244,8 @@ def xnack(context: Context, argv: list[bytes]) -> int:
             continue
         deliveries = 0 if pending is None else max(0, pending.deliveries - (mode == b"silent"))
         group.nack(number, deliveries if retry_count is None else retry_count)
+        if context.effects is not None:
+            stream_effects.record_entry(context, argv[1], argv[2], group, number)
         released += 1
     context.db.changes += bool(released)
     return released

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from redraft.commands import stream_effects
 from redraft.commands.context import Context
 from redraft.commands.grammar import Grammar, Option, bounded, counted
 from redraft.commands.stream_access import mutable_stream
@@ -11,6 +12,7 @@ from redraft.commands.stream_arguments import ACKED, DELREF, POLICIES, strict_id
 from redraft.commands.table import command
 from redraft.levels import REDIS_8
 from redraft.values.stream import Stream
+from redraft.values.stream_node import format_id
 
 NOT_FOUND, DELETED, STILL_REFERENCED = -1, 1, 2
 _OPTIONS = "condition=[KEEPREF|DELREF|ACKED] ids=IDS {numids:integer id...}"
@@ -34,12 +36,16 @@ def _parse(argv: list[bytes], at: int) -> tuple[bytes | None, list[bytes]]:
     return options.get(b"policy"), options.get(b"ids", [])
 
 
-def _delete(stream: Stream, number: int, policy: bytes | None) -> int:
+def _delete(context: Context, key: bytes, stream: Stream, number: int, policy: bytes | None) -> int:
     if policy == ACKED and not stream.unreferenced([number]):
         return STILL_REFERENCED
     if policy == DELREF:
-        stream.delete_references([number])
-    return DELETED if stream.delete(number) else NOT_FOUND
+        stream_effects.delete_references(context, key, stream, [number])
+    if not stream.delete(number):
+        return NOT_FOUND
+    if context.effects is not None:
+        context.add_effect(b"XDEL", key, format_id(number))
+    return DELETED
 
 
 def _report_changes(context: Context, key: bytes, stream: Stream, old_size: int, old_length: int) -> None:
@@ -62,7 +68,7 @@ def xdelex(context: Context, argv: list[bytes]) -> list[int]:
     numbers = list(map(strict_id, ids))
     stream = mutable_stream(context, argv[1])
     before = stream.size, len(stream)
-    results = [_delete(stream, number, policy) for number in numbers]
+    results = [_delete(context, argv[1], stream, number, policy) for number in numbers]
     _report_changes(context, argv[1], stream, *before)
     return results
 
@@ -81,7 +87,10 @@ def xackdel(context: Context, argv: list[bytes]) -> list[int]:
     changing, before = partial(stream.groups.changing, argv[2]), (stream.size, len(stream))
     # A pending entry that was already deleted from the stream counts as deleted.
     results = [
-        max(DELETED, _delete(stream, number, policy)) if changing().forget(number) else NOT_FOUND for number in numbers
+        max(DELETED, _delete(context, argv[1], stream, number, policy)) if changing().forget(number) else NOT_FOUND
+        for number in numbers
     ]
+    if context.effects is not None and max(results, default=NOT_FOUND) >= DELETED:
+        stream_effects.record_pending(context, argv[1], argv[2], [*map(format_id, numbers)], None)
     _report_changes(context, argv[1], stream, *before)
     return results

@@ -7,7 +7,7 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from redraft.commands import errors
+from redraft.commands import errors, stream_effects
 from redraft.commands.context import Context
 from redraft.commands.events import for_written_keys
 from redraft.commands.grammar import Grammar, Option, bounded
@@ -110,6 +110,7 @@ def xgroup_create(context: Context, argv: list[bytes]) -> Any:
         last_id = strict_id(argv[4])
     if stream is not None and argv[3] in stream.groups:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
+    is_new = stream is None
     if stream is None:
         stream = context.modify_or_create(argv[2], None, Stream)
         apply_defaults(context, stream)
@@ -117,6 +118,10 @@ def xgroup_create(context: Context, argv: list[bytes]) -> Any:
         stream = mutable_stream(context, argv[2])
         context.db.changes += 1
     stream.groups[argv[3]] = Group(last_id, _capped(context, stream, entries_read))
+    if context.effects is not None:
+        stream_effects.record_group(context, argv[2], argv[3], stream.groups[argv[3]], is_new=True)
+        if is_new:
+            stream_effects.record_settings(context, argv[2])
     return OK
 
 
@@ -131,6 +136,8 @@ def xgroup_setid(context: Context, argv: list[bytes]) -> Any:
     last_id = stream.last_id if argv[4] == b"$" else any_id(argv[4])
     _, group = mutable_group(context, argv[2], argv[3])
     group.last_id, group.entries_read = last_id, _capped(context, stream, entries_read)
+    if context.effects is not None:
+        stream_effects.record_group(context, argv[2], argv[3], group)
     return OK
 
 
@@ -155,7 +162,7 @@ def xgroup_createconsumer(context: Context, argv: list[bytes]) -> Any:
     if argv[4] in _with_group(context, argv).groups[argv[3]].seen_ms:
         return 0
     _, group = mutable_group(context, argv[2], argv[3])
-    touch_consumer(context, argv[2], group, argv[4], is_active=False)
+    touch_consumer(context, argv[2], argv[3], group, argv[4], is_active=False)
     return 1
 
 
@@ -185,6 +192,7 @@ def xreadgroup(context: Context, argv: list[bytes]) -> Any:
     request = parse_read(context, argv, in_group=True)
     if len(request.keys) == 1 or not (saved := _groups_at_risk(context, request)):
         return _read_group(context, argv, request)
+    recorded = 0 if context.effects is None else len(context.effects.calls)
     try:
         return _read_group(context, argv, request)
     except ColdReadError:
@@ -194,6 +202,8 @@ def xreadgroup(context: Context, argv: list[bytes]) -> Any:
                 mutable_stream(context, key).groups[request.group] = group
         if context.call is not None:
             context.call.events.clear()
+        if context.effects is not None:
+            context.effects.truncate(recorded)
         raise
 
 
@@ -227,8 +237,10 @@ def _read_group(context: Context, argv: list[bytes], request: ReadRequest) -> An
         group = stream.groups[request.group]
         if after != NEW:
             stream, group = mutable_group(context, key, request.group)
-            touch_consumer(context, key, group, request.consumer, is_active=False)
-            found.append((key, _deliver_again(context, stream, group, request, after)))
+            touch_consumer(context, key, request.group, group, request.consumer, is_active=False)
+            found.append((key, entries := _deliver_again(context, stream, group, request, after)))
+            if context.effects is not None:
+                stream_effects.record_deliveries(context, key, request.group, group, entries)
             continue
         idle: list[Entry] = []
         if request.claim_ms is not None:
@@ -236,10 +248,19 @@ def _read_group(context: Context, argv: list[bytes], request: ReadRequest) -> An
         if (idle or stream.top_id > group.last_id) and not must_queue(context, key, argv):
             stream, group = mutable_group(context, key, request.group)
             touch_consumer(
-                context, key, group, request.consumer, is_active=not request.no_acknowledgement or bool(idle)
+                context,
+                key,
+                request.group,
+                group,
+                request.consumer,
+                is_active=not request.no_acknowledgement or bool(idle),
             )
             entries = _claim(context, group, request.consumer, idle) if idle else []
             entries += _deliver(context, stream, group, request, count and count - len(idle))
+            if context.effects is not None:
+                assigned = entries[: len(idle)] if request.no_acknowledgement else entries
+                stream_effects.record_deliveries(context, key, request.group, group, assigned)
+                stream_effects.record_group(context, key, request.group, group)
             found.append((key, entries))
         elif context.serving is None:
             record_poll(context, key, request.group, group, request.consumer)

@@ -24,7 +24,7 @@ def apply_defaults(context: Context, stream: Stream) -> None:
     """Give a new stream the configured `stream-idmp-*` settings."""
     limits = context.keyspace.thresholds
     settings = limits.stream_idmp_duration, limits.stream_idmp_maxsize
-    if settings != (DEFAULT_DURATION_S, DEFAULT_SIZE):
+    if settings != (DEFAULT_DURATION_S, DEFAULT_SIZE) and not context.applies_effects:
         stream.producers = Producers(*settings)
 
 
@@ -84,11 +84,11 @@ def xidmprecord(context: Context, argv: list[bytes]) -> Status:
     stream = existing_stream(context, key)
     if stream.maybe_entry(number) is None:
         raise CommandError("ERR No such message in stream")
-    original = maybe_original(context, stream, producer, idempotent_id)
+    original = None if context.applies_effects else maybe_original(context, stream, producer, idempotent_id)
     if original is None:
         producers = producers_of(mutable_stream(context, key))
         producers.record(producer, idempotent_id, number)
-        producers.reclaim(context.now_ms)
+        producers.reclaim(context.clock_ms)
         context.db.changes += 1
     elif original != number:
         raise CommandError("ERR IID already exists for this producer with a different stream ID")

@@ -7,8 +7,9 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from redraft.commands import errors, parse
+from redraft.commands import errors, parse, stream_effects
 from redraft.commands.context import Context
+from redraft.commands.effect_buffer import TRANSLATION
 from redraft.commands.events import for_written_keys
 from redraft.commands.grammar import Grammar, Option, bounded
 from redraft.commands.key_finders import StreamsFinder
@@ -96,11 +97,17 @@ def xadd(context: Context, argv: list[bytes]) -> Any:
     if is_new:
         apply_defaults(context, stream)
     if stream.producers is not None:
-        stream.producers.reclaim(context.now_ms)
+        stream.producers.reclaim(context.clock_ms)
     if request.producer:
         producers_of(stream).record(request.producer, idempotent_id, number)
     stream.append(number, fields, context.keyspace.thresholds)
-    if request.trim is not None and request.trim.apply(stream) and context.call is not None:
+    if context.effects is not None:
+        context.add_effect(b"XADD", argv[1], word := format_id(number), *fields)
+        if is_new:
+            stream_effects.record_settings(context, argv[1])
+        if request.producer:
+            context.add_effect(b"XIDMPRECORD", argv[1], request.producer, idempotent_id, word, needs=TRANSLATION)
+    if request.trim is not None and request.trim.apply(context, argv[1], stream) and context.call is not None:
         context.call.later.append(("t xtrim", argv[1]))
     return format_id(number)
 
@@ -131,7 +138,7 @@ def xtrim(context: Context, argv: list[bytes]) -> Any:
     assert trim is not None
     if context.collection(argv[1], Stream) is None:
         return 0
-    trimmed = trim.apply(mutable_stream(context, argv[1]))
+    trimmed = trim.apply(context, argv[1], mutable_stream(context, argv[1]))
     if trimmed:
         mutable_stream(context, argv[1], notify=True)
     return trimmed

@@ -117,6 +117,7 @@ class Database:
         "lazy_free",
         "newest_key",
         "on_change",
+        "on_expired",
         "order",
         "positions",
         "segments",
@@ -173,6 +174,8 @@ class Database:
         self.on_change: Callable[[Database, bytes, bool], None] | None = None
         """Called before each write with the key and whether to signal its watchers. None unless there are observers or
         waiters."""
+        self.on_expired: Callable[[Database, list[bytes]], None] | None = None
+        """Called before expired keys are deleted or overwritten."""
 
     def __len__(self) -> int:
         return self.size
@@ -540,6 +543,8 @@ class Database:
             self.expired += 1
         elif summary := ttl_summary(self.stored(key)):
             self.expired_fields += summary.fields
+        if self.on_expired is not None:
+            self.on_expired(self, [key])
         return True
 
     def has_expired(self, now_ms: int) -> bool:
@@ -564,6 +569,8 @@ class Database:
     def delete_expired(self, now_ms: int, limit: int) -> int:
         """Delete up to `limit` expired keys in (deadline, key) order, as every version must. Returns the count."""
         keys = list(islice(self.expiry_index.due(now_ms), limit))
+        if self.on_expired is not None:
+            self.on_expired(self, keys)
         for key in keys:
             self.delete(key, keep_in_index=True)
         deleted = len(keys)

@@ -132,6 +132,7 @@ class Keyspace:
         "_abandoned",
         "_next_generation",
         "_on_change",
+        "_on_expired",
         "_page_flush",
         "bulk_cache",
         "cache",
@@ -201,8 +202,15 @@ class Keyspace:
         """The undo log of the running speculation. While it is set, observers are not called but may unregister."""
         self._on_change: Callable[[Database, bytes, bool], None] | None = None
         """The pre-write hook of every database. It notifies the observers and any `waiters`."""
+        self._on_expired: Callable[[Database, list[bytes]], None] | None = None
 
     # Change notification.
+
+    def observe_expiry(self, on_expired: Callable[[Database, list[bytes]], None] | None) -> None:
+        """Set `Database.on_expired` for all numbered databases."""
+        self._on_expired = on_expired
+        for database in self.databases.values():
+            database.on_expired = on_expired
 
     def observe(self, observer: Observer) -> None:
         """Register an observer."""
@@ -328,13 +336,31 @@ class Keyspace:
         """Like `database`, but None if the number is out of range. The node's settings may allow more than the log."""
         return self.database(number) if 0 <= number < len(self.generations) else None
 
+    def ensure_database(self, number: int) -> Database:
+        """Like `database`, for a logged write to any number. It does not change how many databases clients may name."""
+        if number >= len(self.generations):
+            limit = self.limit
+            self.set_limit(number + 1)
+            self.limit = limit
+        return self.database(number)
+
+    def is_staged(self, number: int) -> bool:
+        """Whether a database belongs to a standby's incomplete copy, which clients must not see."""
+        return 0 < self.library.replication.staging <= number
+
+    def visible_databases(self) -> dict[int, Database]:
+        """`databases` without the staged ones."""
+        if not self.library.replication.staging:
+            return self.databases
+        return {number: each for number, each in self.databases.items() if not self.is_staged(number)}
+
     def number_of(self, database: Database) -> int:
         """A database's current number."""
         return self.generations.index(database.generation)
 
     def _new_database(self, generation: int) -> Database:
         database = Database(generation, self.lazy_free, self.cache, self.cold_store)
-        database.on_change = self._on_change
+        database.on_change, database.on_expired = self._on_change, self._on_expired
         return database
 
     def set_limit(self, limit: int) -> None:

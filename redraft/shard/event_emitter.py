@@ -115,6 +115,8 @@ class EventEmitter:
         if call is None:
             return
         number = self._keyspace.number_of(database)
+        if 0 < self._keyspace.library.replication.staging <= number:
+            return
         place = number, key
         if place not in call.touched:
             if key in database:

@@ -21,8 +21,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from itertools import compress, repeat
-from operator import length_hint
+from itertools import compress, groupby, repeat
+from operator import itemgetter, length_hint
 from random import Random
 
 from redraft.commands import errors
@@ -35,7 +35,7 @@ from redraft.commands.traits import NAMES_WAITER
 from redraft.errors import CommandError, StorageError
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.replication import Effects
+from redraft.keyspace.replication import Effects, Role
 from redraft.keyspace.waiters import Waiter
 from redraft.levels import SHARED_WAITS
 from redraft.resp.budget import TOO_LARGE, TOO_LARGE_AFTER_WRITE, ReplyBudget, reply_bytes
@@ -44,11 +44,13 @@ from redraft.shard.batch import Batch, Recipients, Run, Transaction, Transaction
 from redraft.shard.entry import EntryHeader, LoggedRun
 from redraft.shard.error_counts import ErrorCounts
 from redraft.shard.event_emitter import EventEmitter, Listener
+from redraft.shard.interceptors import EffectRecorder, Fence, Interceptor
 from redraft.shard.invocation import count_keys, count_read, count_run, error_reply, invoke
 from redraft.shard.key_recorder import KeyRecorder
 from redraft.shard.mixed import BEGIN, EXEC, MULTI, READ, UNLIMITED_NS, WRITE, Mixed
 from redraft.shard.read_clock import ReadClock
 from redraft.shard.slot_figures import SlotStats
+from redraft.shard.source_effects import SourceEffects
 
 SlowCallback = Callable[[object, Command, list[bytes], int], None]
 """(owner, command, argv, duration in ns), called for a command that took at least `slow_ns`."""
@@ -56,6 +58,7 @@ SlowCallback = Callable[[object, Command, list[bytes], int], None]
 _UNCOUNTED = Tally()
 """Absorbs the lookups that handlers report for entries without a local client."""
 _MARKS = (MULTI, EXEC)
+_CONTAINERS = (b"REDRAFT", b"XGROUP")
 _DATA_WRITE = Kind.DATA_WRITE
 RUN_NS = 1_000_000
 """If the threshold for slow commands is below this, commands are timed one by one and not run in bulk."""
@@ -69,6 +72,8 @@ class Executor:
 
     __slots__ = (
         "_monotonic_ns",
+        "_recorder",
+        "_records",
         "_table",
         "accesses",
         "commands",
@@ -77,8 +82,10 @@ class Executor:
         "errors",
         "event_emitter",
         "exec_time_us",
+        "fence",
         "followed",
         "has_grown",
+        "interceptor",
         "key_recorder",
         "keyspace",
         "on_replication_changed",
@@ -99,7 +106,10 @@ class Executor:
         table: CommandTable,
         monotonic_ns: Callable[[], int],
         read_random: Random,
+        *,
+        records: bool = False,
     ) -> None:
+        """With `records`, the caller must call `take_effects` while the cluster is recording."""
         self.keyspace = keyspace
         self._table = table
         self._monotonic_ns = monotonic_ns
@@ -138,13 +148,56 @@ class Executor:
         self.on_replication_changed: Callable[[], None] = lambda: None
         """Called when a committed entry or a new keyspace has replaced `Library.replication`."""
         self.write_context.on_replication_changed = self._follow_replication
+        self.write_context.apply_effects = self._apply_effects
+        self._records = records
+        self._recorder: EffectRecorder | None = None
+        self.interceptor: Interceptor | None = None
+        """None at a primary without followers."""
+        self.fence: Fence | None = None
+        """For speculation, unless the cluster is a primary."""
+        self._follow_replication()
 
     def _follow_replication(self) -> None:
+        state = self.keyspace.library.replication
+        if self._records:
+            if not state.is_recording:
+                self._recorder = self.write_context.effects = None
+            elif self._recorder is None:
+                self._recorder = EffectRecorder(self.write_context)
+            self.keyspace.observe_expiry(None if self._recorder is None else self._recorder.on_expired)
+        is_primary = state.role is Role.PRIMARY
+        self.interceptor, self.fence = (self._recorder, None) if is_primary else (Fence(self._recorder), Fence())
         self.on_replication_changed()
 
     def take_effects(self) -> Effects | None:
         """What the entries since the last call have changed, if the cluster is recording."""
-        return None
+        return None if self._recorder is None else self._recorder.take()
+
+    def _apply_effects(self, effects: bytes) -> str:
+        with self.write_context.applying_effects():
+            return SourceEffects(self.write_context, self._execute_effects).apply(effects)
+
+    def _execute_effects(self, argvs: list[list[bytes]], database: int, is_hidden: bool) -> list[Reply]:
+        """Execute a source's calls without the fence and without a limit for their replies."""
+        context, budget = self.write_context, self.write_context.replies
+        saved = self.interceptor, self.event_emitter, context.effects, self.counts_calls, context.tally, self.on_slow
+        for argv in {(argv[0], len(argv), argv[0] in _CONTAINERS and argv[1]): argv for argv in argvs}.values():
+            try:
+                self._table.lookup_logged(argv)
+            except CommandError as error:  # unlike an unknown command in the log, it must not stop the replica
+                return [error.with_traceback(None) if each is argv else None for each in argvs]
+        runs = [LoggedRun(database, [*run]) for _, run in groupby(argvs, itemgetter(0))]
+        self.interceptor, self.on_slow = self._recorder, None
+        if is_hidden:
+            self.interceptor = self.event_emitter = context.effects = None
+        self.limit_replies(ReplyBudget())
+        try:
+            return self.apply_runs(runs)
+        finally:
+            self.limit_replies(budget)
+            self.interceptor, self.event_emitter, context.effects, self.counts_calls, context.tally, self.on_slow = (
+                saved
+            )
 
     def replace_keyspace(self, keyspace: Keyspace) -> None:
         """Switch to a keyspace reloaded from disk, keeping the current blocked commands."""
@@ -272,7 +325,8 @@ class Executor:
                 if command.counts_lookups and counts_calls:
                     count_keys(context, command, argv)
                 try:
-                    reply = command.handler(context, argv)  # type: ignore[misc]
+                    handler = self.interceptor[command][0] if self.interceptor is not None else command.handler
+                    reply = handler(context, argv)  # type: ignore[misc]
                     if reply is not None and (kind := type(reply)) is not int and reply is not OK:
                         size = len(reply) if kind is bytes else reply_bytes(reply)
                         budget.unmetered_bytes -= size
@@ -340,10 +394,14 @@ class Executor:
                 database = 0  # of the internal commands only REAP uses a database, and it does no harm there
             context.db = self.keyspace.databases[database]
         context.database = database
-        handler, run = command.handler, command.run
+        if self.interceptor is not None:
+            handler, run = self.interceptor[command]
+        else:
+            handler, run = command.handler, command.run  # type: ignore[assignment]
         if self.event_emitter is not None and (watched := self.event_emitter.maybe_handler(command)) is not None:
-            handler, run = watched, None
-        assert handler is not None
+            handler, run = (
+                (watched, None) if self.interceptor is None else self.interceptor.wrap(command, watched, None)
+            )
         monotonic_ns = self._monotonic_ns
         slow_ns = self.slow_ns
         replies: list[Reply] = []
@@ -639,6 +697,8 @@ class Executor:
         command = self._table.lookup_logged(waiter.argv)
         handler = (self.event_emitter and self.event_emitter.maybe_handler(command)) or command.handler
         assert handler is not None
+        if self.interceptor is not None:
+            handler, _ = self.interceptor.wrap(command, handler, None)
         context.serving = key
         try:
             reply = handler(context, waiter.argv)

@@ -40,10 +40,12 @@ class KeyRecorder:
         """Record a key that is about to change."""
         ownership = self._keyspace.ownership
         if notify and not (ownership is not None and ownership.hidden and key_slot(key) in ownership.elsewhere):
-            self._changes[Event(CHANGED, b"", self._keyspace.number_of(database), key)] = None
+            number = self._keyspace.number_of(database)
+            if not 0 < self._keyspace.library.replication.staging <= number:
+                self._changes[Event(CHANGED, b"", number, key)] = None
 
     def on_replace(self, number: int) -> None:
         """Record a database that is about to be emptied or swapped."""
         ownership = self._keyspace.ownership
-        if ownership is None or ownership.slots or ownership.leaving:
+        if (ownership is None or ownership.slots or ownership.leaving) and not self._keyspace.is_staged(number):
             self._changes[Event(FLUSHED, b"", number, b"")] = None

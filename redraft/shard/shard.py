@@ -143,7 +143,7 @@ class Shard:
         self.applied = applied
         reads = Random(seeds.getrandbits(64))
         self._table = table
-        self.executor = Executor(keyspace, table, monotonic_ns, reads)
+        self.executor = Executor(keyspace, table, monotonic_ns, reads, records=True)
         self.keyspace = keyspace
         self.speculator = Speculator(self.executor, table, monotonic_ns, reads)
         self.read_clock = self.executor.read_clock

@@ -38,6 +38,7 @@ from typing import Any, Protocol
 from redraft.commands import errors, parse
 from redraft.commands.command import Command, Reply
 from redraft.commands.context import Context
+from redraft.commands.replication import is_fenced
 from redraft.commands.script_state import find_receipt
 from redraft.commands.table import CommandTable
 from redraft.commands.tally import Tally
@@ -243,6 +244,7 @@ class Speculator:
         executor = self._executor
         if executor.keyspace is not self._apply_executor.keyspace:
             executor.install_keyspace(self._apply_executor.keyspace)
+        executor.interceptor = self._apply_executor.fence
         own, real = self._reading, self._apply_executor.read_context
         own.scripts = self.services
         own.redis_version, own.extends_replies, own.has_redis_8_formats, own.key_cursors = _READ_SETTINGS(real)
@@ -548,6 +550,8 @@ class Speculator:
         """Execute an internal command (REDRAFT SCRIPT, for example), and log it with what the script writes."""
         self.flush_blind_writes()
         command = self.table.lookup_logged(argv)
+        if self._executor.interceptor is not None and is_fenced(command):
+            raise CommandError(errors.READ_ONLY)
         reply = self._executor.write(None, command, [argv], self.database)[0]
         self._effects.append(Effect(command, argv, self.database, encode(reply, 3)))
 
@@ -599,6 +603,8 @@ class Speculator:
         context.select(database)
         size = 0
         try:
+            if self._executor.interceptor is not None and is_fenced(command):
+                raise CommandError(errors.READ_ONLY)
             size = self._meter.charge_effect(command, argv)
             if command.growth is not None:
                 self._meter.charge_growth(context, command, argv)
@@ -621,6 +627,8 @@ class Speculator:
 
     def apply_blind_writes(self, command: Command, argv: list[bytes]) -> Reply:
         """As `write`, for a blind write. Raises CommandError if it does not fit in memory."""
+        if self._executor.interceptor is not None:
+            raise CommandError(errors.READ_ONLY)
         self._meter.charge_effect(command, argv)
         effect = Effect(command, argv, self.database, ENCODED_OK)
         self._effects.append(effect)

@@ -112,7 +112,11 @@ class ExpiringHash(Hash):
         self.ttls.move(moves)
 
     def remove_expired(self, now_ms: int, limit: int, *, by_position: bool = False) -> int:
-        """Remove up to `limit` expired fields in (deadline, field) order, as every version must. Returns the count.
+        """Remove the `expired_fields`, and return their count."""
+        return self.remove_in_order(self.expired_fields(now_ms, limit, by_position=by_position))
+
+    def expired_fields(self, now_ms: int, limit: int, *, by_position: bool = False) -> list[bytes]:
+        """Up to `limit` expired fields in (deadline, field) order, in which every version must remove them.
 
         If there are more, `by_position` prefers those at the positions around the first, which share its pages. That
         needs feature level 32.
@@ -123,7 +127,7 @@ class ExpiringHash(Hash):
             times = self.times[first : first + WINDOW_FACTOR * limit]
             near = [at for at, time_ms in enumerate(times, first) if NO_DEADLINE < time_ms <= now_ms]
             fields = list(dict.fromkeys(self.pick(self.members, near[:limit]) + fields))[:limit]
-        return self.remove_in_order(fields)
+        return fields
 
     def release(self, count: int) -> int:
         """Like `Hash.release`, but also frees the deadlines."""

@@ -3,21 +3,36 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import cached_property
 from operator import attrgetter
 from types import NoneType
 from typing import Any, NamedTuple
 
 from msgspec import structs
 
+from redraft.commands.all import TABLE
 from redraft.commands.command import Command
-from redraft.commands.replication import ANY_VERSION, OUTDATED, READ_STATE, apply_call, decode_report
+from redraft.commands.context import Context
+from redraft.commands.replication import (
+    ANY_VERSION,
+    INSTALL,
+    OUTDATED,
+    READ_RECORDS,
+    READ_STATE,
+    apply_call,
+    decode_records,
+    decode_report,
+)
+from redraft.commands.store_record import store_call
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT, NodeId
 from redraft.keyspace.key_set import whole_shard
+from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.replication import ANY_TERM, WITHOUT_SLOTS, Point, Position, ReplicationState, Role
 from redraft.levels import OUTGOING_STREAM
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.replication.coroutines import Future, sleep
+from redraft.node.replication.division import maybe_divide, renamed_keys, without_renames
 from redraft.node.replication.status import Status
 from redraft.node.services import NodeServices
 from redraft.node.sessions.internal_sessions import new_internal_session
@@ -28,9 +43,14 @@ from redraft.node.transactions.cut import Cut
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.service import TransactionService
 from redraft.node.transport.queries import QueryKind
+from redraft.shard.interceptors import pack_calls
+from redraft.shard.source_effects import unpack_calls
 
 MAX_ATTEMPTS, GIVE_WAY_MS = 30, 200
 GIVE_WAY = QueryKind("replication.give-way", int, NoneType)
+EFFECT_BYTES = 1024
+"""For each unit of `Operation.weight`."""
+_ANY_EFFECT = TABLE.lookup_logged(store_call(b"", b"", 0, ()))
 NEEDS_LEVEL = f"ERR replication needs feature level {OUTGOING_STREAM}: finish upgrading the cluster"
 
 
@@ -76,13 +96,15 @@ class Register:
     def _identity(self, state: ReplicationState) -> str:
         return f"{self._node.cluster.id}-{state.name}"
 
+    async def _cut(self, read: list[bytes], token: bytes = b"") -> Cut:
+        self._transactions.cut(self._session(), token, (future := Future[Cut]()).set, read)
+        if (cut := await future).slots != SLOT_COUNT:
+            raise CommandError("TRYAGAIN slots are changing their owner")
+        return cut
+
     async def read(self, token: bytes = b"") -> Reading:
         """Make a cut; for `token`, see `transactions.cut`. Raises CommandError."""
-        future, began_ms = Future[Cut](), self._node.clock.now_ms()
-        self._transactions.cut(self._session(), token, future.set, READ_STATE)
-        cut = await future
-        if cut.slots != SLOT_COUNT:
-            raise CommandError("TRYAGAIN slots are changing their owner")
+        began_ms, cut = self._node.clock.now_ms(), await self._cut(READ_STATE, token)
         reports = dict(zip(cut.indexes, map(decode_report, map(_payload, cut.replies)), strict=True))
         states = [each.state for each in reports.values() if each.has_slots]
         state = max(states, key=attrgetter("version"))
@@ -122,6 +144,22 @@ class Register:
         self._transactions.submit(operation := _Apply(self._session(), expected, state, effects))
         for reply in await operation.replies:
             _payload(reply)
+        if operation.has_renames:
+            await self._apply(expected, state, await self._without_renames(effects))
+
+    @cached_property
+    def _scratch(self) -> Context:
+        """Reused, since only the garbage collector frees a keyspace."""
+        return Context(Keyspace(self._node.settings.databases))
+
+    async def _without_renames(self, effects: bytes) -> bytes:
+        node, calls, owners = self._node, unpack_calls(effects), self._node.slot_map.owners
+        if not (keys := renamed_keys(calls, owners)):
+            return effects
+        cut = await self._cut([*READ_RECORDS, *sorted(keys)])
+        records = [record for reply in cut.replies for record in decode_records(_payload(reply))]
+        self._scratch.begin(cut.time_ms, 0, node.table.entry_level)
+        return pack_calls(without_renames(calls, owners, records, node.table, self._scratch))
 
 
 def _payload(reply: bytes) -> bytes:
@@ -137,17 +175,25 @@ class _Apply(Operation):
         self.keys, self.obstacles = whole_shard(), self
         self._expected, self._state, self._effects, self._refusal = expected, state, effects, ""
         self.replies = Future[list[bytes]]()
+        self.weight += len(effects) // EFFECT_BYTES
+        self._calls = unpack_calls(effects)
+        self.has_renames = False
+        """Whether it has done nothing, because a RENAME spans shards."""
 
     def plan(self, slot_map: SlotMap) -> None:
         self.targets = [] if self._refusal else [*slot_map.all_shards()]
-        self.shards = {*self.targets}
-        self.commands = [apply_call(self._expected, self._state, self._effects) for _ in self.targets]
+        parts = [self._effects] * len(self.targets)
+        if self._effects and len(parts) > 1:
+            parts = maybe_divide(self._calls, slot_map.owners, self.targets) or []
+        self.has_renames, self.targets = len(parts) < len(self.targets), self.targets[: len(parts)]
+        self.shards, self.commands = {*self.targets}, [apply_call(self._expected, self._state, each) for each in parts]
 
     def run(self, execution: object) -> None:
         raise AssertionError("it is never speculative")
 
     def refuse(self, errors: Mapping[int, str], only: Callable[[Command], bool] | None = None) -> None:
-        if only is None or self._effects:
+        adds_data = self._effects and not self._effects.startswith(INSTALL)
+        if only is None or (adds_data and only(_ANY_EFFECT)):
             self._refusal = errors[min(errors)]
 
     def complete(self, replies: list[bytes]) -> None:

@@ -1,0 +1,64 @@
+"""Collects the effects of a log entry (`keyspace.replication.Effects`) before they are encoded.
+
+Every effect names one key, except MSET, DEL and RENAME. That key is its first argument, or the second of XGROUP and
+REDRAFT. These five names, subcommands of REDRAFT, and keyless effects are always in upper case.
+
+Four effects are no commands, and exist only inside REDRAFT APPLY:
+
+* `REDRAFT EXTEND key record` appends the next portion of a large value.
+* `REDRAFT INDEXES definitions` replaces all index definitions.
+* `REDRAFT INSTALL` replaces all data by the staged copy.
+* `REDRAFT TRIM key id...` is a trim with ACKED that has skipped entries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from redraft.keyspace.replication import Needs
+
+Call = Sequence[bytes]
+TRANSLATION, FIELD_TTLS, JSON, FULL_COPY = map(int, (Needs.TRANSLATION, Needs.FIELD_TTLS, Needs.JSON, Needs.FULL_COPY))
+"""As integers, since an operation on flags costs several calls."""
+_NO_DATABASE = -1
+
+
+class EffectBuffer:
+    """The fields correspond to those of `Effects`."""
+
+    __slots__ = ("calls", "database", "has_new_indexes", "library", "needs", "pieces")
+
+    def __init__(self) -> None:
+        self.clear()
+
+    def clear(self) -> None:
+        """Start the next entry."""
+        self.calls: list[Call] = []
+        """The last piece."""
+        self.database = _NO_DATABASE
+        """The one that it has selected."""
+        self.pieces = [self.calls]
+        self.library: list[Call] = []
+        self.has_new_indexes, self.needs = False, 0
+
+    def select(self, database: int) -> list[Call]:
+        """The list to which the next changes of a database are appended."""
+        if database != self.database:
+            self.database = database
+            self.calls.append((b"SELECT", b"%d" % database))
+        return self.calls
+
+    def add_piece(self, *calls: Call) -> None:
+        """Add a flush or swap."""
+        self.calls, self.database = [], _NO_DATABASE
+        self.pieces += [*calls], self.calls
+
+    def truncate(self, count: int) -> None:
+        """Keep only so many `calls`."""
+        del self.calls[count:]
+        self.database = _NO_DATABASE
+
+    def note_indexes(self) -> None:
+        """Note a change of the index definitions."""
+        self.has_new_indexes = True
+        self.needs |= TRANSLATION

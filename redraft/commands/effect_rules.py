@@ -1,0 +1,266 @@
+"""How each write is recorded for followers (`commands.effect_buffer`).
+
+A follower sees no key or field as expired, so their removal is recorded by itself, ahead of the command that causes it.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+from functools import partial
+
+from redraft.commands import lists, sorted_set_pops, stream_effects
+from redraft.commands.command import Reply
+from redraft.commands.conditional_strings import parse_msetex
+from redraft.commands.context import Context
+from redraft.commands.effect_buffer import FIELD_TTLS, FULL_COPY, JSON, TRANSLATION, EffectBuffer
+from redraft.commands.hash_arguments import MAX_DEADLINE_MS, parse_access, parse_expire
+from redraft.commands.postponed_deadlines import IMPORTED
+from redraft.commands.store_record import STORE
+from redraft.values import codec
+from redraft.values.expiring_hash import ExpiringHash
+from redraft.values.hash import Hash
+from redraft.values.hash_view import HashView
+
+Rewrite = Callable[[Context, list[bytes], Reply], None]
+"""Records a call that has succeeded. If the command has keys, it is called only after a change of the database."""
+_NEEDS_BY_TAG = {codec.TAG_EXPIRING_HASH: FIELD_TTLS, codec.TAG_JSON: JSON}
+
+
+class Rule(enum.Enum):
+    """The rules besides a `Rewrite`."""
+
+    VERBATIM = enum.auto()
+    FINAL_STATE = enum.auto()
+    """The whole values of the keys that it has touched. This is correct for any command, but costs their size."""
+    BY_HANDLER = enum.auto()
+    """The handler calls `Context.add_effect`, or only removes what has expired."""
+    NOTHING = enum.auto()
+
+
+def record_value(effects: EffectBuffer, database: int, key: bytes, record: bytes, *details: bytes) -> None:
+    """Record that a key was replaced, or deleted if the record is empty. `details` are those of REDRAFT STORE."""
+    effects.select(database).append((*STORE, key, record, *details) if record else (b"DEL", key))
+    if record:
+        effects.needs |= TRANSLATION | _NEEDS_BY_TAG.get(record[0] & codec.TYPE_MASK, 0)
+
+
+def _buffer(context: Context) -> EffectBuffer:
+    assert context.effects is not None
+    return context.effects
+
+
+def _named(name: bytes, context: Context, argv: list[bytes], reply: Reply) -> None:
+    _buffer(context).select(context.database).append(argv if argv[0] == name else [name, *argv[1:]])
+
+
+def _newer(context: Context, argv: list[bytes], reply: Reply) -> None:
+    context.add_effect(argv[0].upper(), *argv[1:], needs=TRANSLATION)
+
+
+def _store(context: Context, argv: list[bytes], reply: Reply) -> None:
+    record_value(_buffer(context), context.database, *argv[2:])
+
+
+def _string(context: Context, argv: list[bytes], reply: Reply) -> None:
+    db, key = context.db, argv[1]
+    if not isinstance(value := db.stored(key), bytes):
+        context.add_effect(b"DEL", key)
+    elif (deadline_ms := db.deadlines.get(key)) is None:
+        context.add_effect(b"SET", key, value)
+    else:
+        context.add_effect(b"SET", key, value, b"PXAT", b"%d" % deadline_ms)
+
+
+def _msetex(context: Context, argv: list[bytes], reply: Reply) -> None:
+    for key in parse_msetex(argv).keys:
+        _string(context, [b"SET", key], reply)
+
+
+def _deadline(context: Context, argv: list[bytes], reply: Reply) -> None:
+    if (deadline_ms := context.db.deadlines.get(key := argv[1])) is None:
+        context.add_effect(b"PERSIST" if key in context.db else b"DEL", key)
+    else:
+        context.add_effect(b"PEXPIREAT", key, b"%d" % deadline_ms)
+
+
+def _pop(name: bytes, context: Context, argv: list[bytes], reply: Reply) -> None:
+    context.add_effect(name, reply[0])
+
+
+def _lmpop(position: int, context: Context, argv: list[bytes], reply: Reply) -> None:
+    context.add_effect(b"LPOP" if lists.parse_mpop(argv, position)[2] else b"RPOP", reply[0], b"%d" % len(reply[1]))
+
+
+def _zmpop(position: int, context: Context, argv: list[bytes], reply: Reply) -> None:
+    name = b"ZPOPMAX" if sorted_set_pops.parse_mpop(argv, position)[2] else b"ZPOPMIN"
+    context.add_effect(name, reply[0], b"%d" % len(reply[1]))
+
+
+def _lmove(context: Context, argv: list[bytes], reply: Reply) -> None:
+    """The push comes first, so that a rotated list of one element keeps its TTL."""
+    from_left, to_left = lists.move_ends(argv)
+    context.add_effect(b"LPUSH" if to_left else b"RPUSH", argv[2], reply)
+    context.add_effect(b"LPOP" if from_left else b"RPOP", argv[1])
+
+
+def _lrem(context: Context, argv: list[bytes], reply: Reply) -> None:
+    """Versions differ in the lowest count that they accept."""
+    context.add_effect(b"LREM", argv[1], b"%d" % (-reply if argv[2].startswith(b"-") else reply), argv[3])
+
+
+def _smove(context: Context, argv: list[bytes], reply: Reply) -> None:
+    context.add_effect(b"SREM", argv[1], argv[3])
+    context.add_effect(b"SADD", argv[2], argv[3])
+
+
+def _spop(context: Context, argv: list[bytes], reply: Reply) -> None:
+    if len(argv) == 2:
+        context.add_effect(b"SREM", argv[1], reply)
+    elif argv[1] in context.db:
+        context.add_effect(b"SREM", argv[1], *reply)
+    else:
+        context.add_effect(b"DEL", argv[1])
+
+
+def _field_deadlines(context: Context, key: bytes, fields: list[bytes], *, persists: bool = False) -> None:
+    """Record which of some fields are gone, and the deadlines of the others."""
+    if not isinstance(held := context.db.peek(key), Hash):
+        context.add_effect(b"DEL", key)
+        return
+    has_ttls = isinstance(held, ExpiringHash)
+    deadlines = HashView(held, 0).deadlines(fields) if has_ttls else dict.fromkeys(held.common(fields))  # type: ignore[arg-type]
+    if gone := [field for field in fields if field not in deadlines]:
+        context.add_effect(b"HDEL", key, *gone)
+    by_deadline: dict[int | None, list[bytes]] = {}
+    for field, deadline_ms in deadlines.items():
+        by_deadline.setdefault(deadline_ms, []).append(field)
+    for deadline_ms, some in by_deadline.items():
+        listed = b"FIELDS", b"%d" % len(some), *some
+        if deadline_ms is None:
+            if persists:
+                context.add_effect(b"HPERSIST", key, *listed, needs=FIELD_TTLS)
+        elif deadline_ms <= MAX_DEADLINE_MS:
+            context.add_effect(b"HPEXPIREAT", key, b"%d" % deadline_ms, *listed, needs=FIELD_TTLS)
+        else:
+            context.add_effect(
+                b"HPEXPIREAT", key, b"%d" % deadline_ms, IMPORTED, *listed, needs=FIELD_TTLS | TRANSLATION
+            )
+
+
+def _hexpire(context: Context, argv: list[bytes], reply: Reply) -> None:
+    _field_deadlines(context, argv[1], parse_expire(argv, b"pxat", 0).items)
+
+
+def _hgetex(context: Context, argv: list[bytes], reply: Reply) -> None:
+    _field_deadlines(context, argv[1], parse_access(argv, 0, sets=False).items, persists=True)
+
+
+def _hsetex(context: Context, argv: list[bytes], reply: Reply) -> None:
+    context.add_effect(b"HSET", argv[1], *(items := parse_access(argv, 0, sets=True).items))
+    _field_deadlines(context, argv[1], items[::2])
+
+
+def _hincrbyfloat(context: Context, argv: list[bytes], reply: Reply) -> None:
+    context.add_effect(b"HSET", argv[1], argv[2], reply)
+    if context.db.field_deadlines.size:
+        _field_deadlines(context, argv[1], argv[2:3])
+
+
+def _json(context: Context, argv: list[bytes], reply: Reply) -> None:
+    context.add_effect(*argv, needs=JSON)
+
+
+def _json_mset(context: Context, argv: list[bytes], reply: Reply) -> None:
+    for at in range(1, len(argv), 3):
+        context.add_effect(b"JSON.SET", *argv[at : at + 3], needs=JSON)
+
+
+def _json_del(context: Context, argv: list[bytes], reply: Reply) -> None:
+    """Servers differ in whether they keep an emptied document."""
+    if argv[1] not in context.db:
+        context.add_effect(b"DEL", argv[1])
+    elif getattr(context.db.peek(argv[1]), "is_empty", False):
+        record_value(_buffer(context), context.database, argv[1], context.db.record(argv[1]), b"0", b"djson.del")
+    else:
+        context.add_effect(*argv[:3], needs=JSON)
+
+
+def _flushdb(context: Context, argv: list[bytes], reply: Reply) -> None:
+    _buffer(context).add_piece((b"SELECT", b"%d" % context.database), (b"FLUSHDB",))
+
+
+def _flushall(context: Context, argv: list[bytes], reply: Reply) -> None:
+    _buffer(context).add_piece((b"FLUSHALL",))
+
+
+def _swapdb(context: Context, argv: list[bytes], reply: Reply) -> None:
+    _buffer(context).add_piece((b"SWAPDB", *argv[1:]))
+
+
+def _functions(context: Context, argv: list[bytes], reply: Reply) -> None:
+    _buffer(context).library.append(argv)
+    _buffer(context).needs |= TRANSLATION
+
+
+def _settle(context: Context, argv: list[bytes], reply: Reply) -> None:
+    _buffer(context).needs |= FULL_COPY
+
+
+def _internal(names: str) -> str:
+    return " ".join([f"redraft|{name}" for name in names.split()])
+
+
+_RULES: dict[str, Rule | Rewrite] = {
+    "append setrange setbit bitfield incr decr incrby decrby pfadd pfcount persist move": Rule.VERBATIM,
+    "lpush rpush lpushx rpushx linsert lpop rpop ltrim lset sadd srem hset hmset hsetnx hdel hincrby": Rule.VERBATIM,
+    "zadd zincrby zrem zpopmin zpopmax xdel xack xsetid": Rule.VERBATIM,
+    "copy restore restore-asking sort bitop pfmerge pfdebug sinterstore sunionstore sdiffstore": Rule.FINAL_STATE,
+    "zunionstore zinterstore zdiffstore zrangestore geosearchstore georadius georadiusbymember": Rule.FINAL_STATE,
+    _internal("evict index alias drop-index"): Rule.FINAL_STATE,
+    "geoadd zremrangebyrank zremrangebyscore zremrangebylex": Rule.BY_HANDLER,
+    "xadd xtrim xdelex xackdel xreadgroup xclaim xautoclaim xnack": Rule.BY_HANDLER,
+    "xgroup|create xgroup|setid xgroup|createconsumer": Rule.BY_HANDLER,
+    _internal("reap reap-from reap-unlocked apply"): Rule.BY_HANDLER,
+    _internal("databases thresholds script pin-script forget prepare commit abort"): Rule.NOTHING,
+    _internal("waiter unblock wait-share wait-add wait-remove wait-retry"): Rule.NOTHING,
+    _internal("seal unseal give receive generations bring bulk own usage decline clear"): Rule.NOTHING,
+    _internal("clear-library expect-indexes"): Rule.NOTHING,
+    "set setnx setex psetex getset getdel delex delifeq incrbyfloat increx": _string,
+    "msetex": _msetex,
+    "mset msetnx": partial(_named, b"MSET"),
+    "del unlink": partial(_named, b"DEL"),
+    "rename renamenx": partial(_named, b"RENAME"),
+    "expire pexpire expireat pexpireat getex": _deadline,
+    "blpop": partial(_pop, b"LPOP"),
+    "brpop": partial(_pop, b"RPOP"),
+    "bzpopmin": partial(_pop, b"ZPOPMIN"),
+    "bzpopmax": partial(_pop, b"ZPOPMAX"),
+    "lmpop": partial(_lmpop, 1),
+    "blmpop": partial(_lmpop, 2),
+    "zmpop": partial(_zmpop, 1),
+    "bzmpop": partial(_zmpop, 2),
+    "lmove blmove rpoplpush brpoplpush": _lmove,
+    "lrem": _lrem,
+    "smove": _smove,
+    "spop": _spop,
+    "hexpire hpexpire hexpireat hpexpireat": _hexpire,
+    "hgetex hgetdel hpersist": _hgetex,
+    "hsetex": _hsetex,
+    "hincrbyfloat": _hincrbyfloat,
+    "xgroup|destroy xgroup|delconsumer": partial(_named, b"XGROUP"),
+    "xcfgset": lambda context, argv, reply: stream_effects.record_settings(context, argv[1]),
+    "xidmprecord redraft|receipt": _newer,
+    "json.set json.merge json.numincrby json.nummultby json.numpowby json.toggle json.strappend json.clear": _json,
+    "json.arrappend json.arrinsert json.arrpop json.arrtrim": _json,
+    "json.mset": _json_mset,
+    "json.del json.forget": _json_del,
+    "flushdb": _flushdb,
+    "flushall": _flushall,
+    "swapdb": _swapdb,
+    "redraft|store": _store,
+    "redraft|functions redraft|unload": _functions,
+    "redraft|settle": _settle,
+}
+RULES = {name: rule for names, rule in _RULES.items() for name in names.split()}
+"""By the name of each command that can be logged. A blind write and a run of a bulk handler are always verbatim."""

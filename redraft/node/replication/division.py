@@ -1,0 +1,113 @@
+"""Divides a source's effects (`commands.effect_buffer`) among this cluster's shards.
+
+`owners` is always the shard index of each slot. Only a RENAME can need two shards. It is replaced by its result, which
+is computed from the current values; they cannot change meanwhile unless the replication state does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from redraft.commands.context import Context
+from redraft.commands.store_record import STORE
+from redraft.commands.table import CommandTable
+from redraft.keyspace.keyspace import Keyspace
+from redraft.shard.interceptors import pack_calls
+from redraft.shard.invocation import invoke
+from redraft.shard.source_effects import as_command
+from redraft.slots import key_slot, slots_of
+from redraft.values import codec
+
+Calls = list[list[bytes]]
+_KEYLESS = frozenset({b"SELECT", b"FLUSHDB", b"FLUSHALL", b"SWAPDB"})
+_KEY_STEPS = {b"MSET": 2, b"DEL": 1}
+_IRREGULAR = _KEYLESS | {*_KEY_STEPS, b"RENAME", b"XGROUP", b"REDRAFT"}
+_WITH_KEY = frozenset({b"STORE", b"EXTEND", b"RECEIPT", b"TRIM"})
+
+
+def _maybe_key(argv: list[bytes]) -> bytes | None:
+    if argv[0] in _KEYLESS or (argv[0] == b"REDRAFT" and argv[1] not in _WITH_KEY):
+        return None
+    return argv[2 if argv[0] in (b"XGROUP", b"REDRAFT") else 1]
+
+
+def _spans_shards(argv: list[bytes], owners: Sequence[int]) -> bool:
+    return argv[0] == b"RENAME" and owners[key_slot(argv[1])] != owners[key_slot(argv[2])]
+
+
+def maybe_divide(calls: Calls, owners: Sequence[int], shards: Iterable[int]) -> list[bytes] | None:
+    """The encoded effects for each shard; None if a RENAME spans two."""
+    parts: dict[int, Calls] = {shard: [] for shard in shards}
+    slots = iter(slots_of([argv[1] for argv in calls if argv[0] not in _IRREGULAR]))
+    selection = [b"SELECT", b"0"]
+    for argv in calls:
+        if (name := argv[0]) not in _IRREGULAR:
+            parts[owners[next(slots)]].append(argv)
+        elif step := _KEY_STEPS.get(name):
+            shares: dict[int, list[bytes]] = {}
+            for at, slot in zip(range(1, len(argv), step), slots_of(argv[1::step]), strict=True):
+                if (shard := owners[slot]) not in shares:
+                    parts[shard].append(shares.setdefault(shard, [name]))
+                shares[shard] += argv[at : at + step]
+        elif _spans_shards(argv, owners):
+            return None
+        elif (key := _maybe_key(argv)) is not None:
+            parts[owners[key_slot(key)]].append(argv)
+        elif argv != selection:
+            selection = argv if name == b"SELECT" else selection
+            for part in parts.values():
+                part.append(argv)
+    return [*map(pack_calls, parts.values())]
+
+
+def renamed_keys(calls: Calls, owners: Sequence[int]) -> set[bytes]:
+    """The keys, in any database, whose values may be renamed to another shard."""
+    keys: set[bytes] = set()
+    for argv in reversed(calls):
+        if argv[0] == b"RENAME" and (argv[2] in keys or _spans_shards(argv, owners)):
+            keys.add(argv[1])
+    return keys
+
+
+def without_renames(
+    calls: Calls,
+    owners: Sequence[int],
+    records: Iterable[tuple[int, bytes, bytes]],
+    table: CommandTable,
+    context: Context,
+) -> Calls:
+    """Replace each RENAME that spans shards. `records` has the database, key and record of the existing `renamed_keys`,
+    and `context` an empty keyspace."""
+    keys, keyspace, result = renamed_keys(calls, owners), context.keyspace, Calls()
+    for number, name, record in records:
+        value, deadline_ms = codec.decode(record)
+        keyspace.ensure_database(number).put(name, value)
+        keyspace.database(number).set_deadline(name, deadline_ms)
+    with context.applying_effects():
+        for argv in calls:
+            result += _result_of_rename(context, *argv[1:]) if _spans_shards(argv, owners) else [argv]
+            key, step = _maybe_key(argv), _KEY_STEPS.get(argv[0])
+            if argv[0] == b"SELECT":
+                keyspace.ensure_database(int(argv[1]))
+                context.select(int(argv[1]))
+            elif argv[0] in _KEYLESS or key in keys or (step and not keys.isdisjoint(argv[1::step])):
+                invoke(context, table.lookup_logged(call := as_command(argv)), call)
+    _empty(keyspace)
+    context.select(0)
+    return result
+
+
+def _result_of_rename(context: Context, source: bytes, target: bytes) -> Calls:
+    if source not in context.db:
+        return [[b"RENAME", source, source]]  # fails in the same way
+    return [
+        [*STORE, source, b"", b"0", b"grename_from"],
+        [*STORE, target, context.db.record(source), b"0", b"grename_to"],
+    ]
+
+
+def _empty(keyspace: Keyspace) -> None:
+    keyspace.flush_all()
+    keyspace.cache.changed.clear()
+    while keyspace.lazy_free:
+        keyspace.free_some(1 << 20)

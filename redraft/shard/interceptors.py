@@ -1,0 +1,173 @@
+"""Replaces the handlers of writes while a shard records its effects, or is no primary (`keyspace.replication`)."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from functools import partial
+
+from redraft.commands import errors
+from redraft.commands.command import Command, Handler, Kind, Reply, RunHandler
+from redraft.commands.context import Context
+from redraft.commands.effect_buffer import FULL_COPY, Call, EffectBuffer
+from redraft.commands.effect_rules import RULES, Rewrite, Rule, record_value
+from redraft.commands.replication import is_fenced
+from redraft.errors import CommandError
+from redraft.keyspace.bulk import estimated_bytes
+from redraft.keyspace.database import Database
+from redraft.keyspace.indexes import encode_definitions
+from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.replication import Effects
+from redraft.shard.entry import pack
+from redraft.shard.invocation import depends_on_machine
+from redraft.slots import key_slot
+
+log = logging.getLogger("redraft.shard")
+
+MAX_VALUE_BYTES = 256 << 20
+"""A larger result is left to a full copy, which sends it in portions."""
+
+
+def pack_calls(calls: Iterable[Call]) -> bytes:
+    """Encode effects."""
+    return b"".join(map(pack, map(tuple, calls)))
+
+
+class Interceptor(dict[Command, tuple[Handler, RunHandler | None]]):
+    """The handler and the bulk handler to use for each command."""
+
+    def __missing__(self, command: Command) -> tuple[Handler, RunHandler | None]:
+        assert command.handler is not None
+        found = self[command] = self.wrap(command, command.handler, command.run)
+        return found
+
+    def wrap(self, command: Command, handler: Handler, run: RunHandler | None) -> tuple[Handler, RunHandler | None]:
+        """The replacements for a command's handlers."""
+        return handler, run
+
+
+class Fence(Interceptor):
+    """Refuses clients' writes, and leaves the other commands to `inner`."""
+
+    def __init__(self, inner: Interceptor | None = None) -> None:
+        self._inner = Interceptor() if inner is None else inner
+
+    def wrap(self, command: Command, handler: Handler, run: RunHandler | None) -> tuple[Handler, RunHandler | None]:
+        return (_refuse, None) if is_fenced(command) else self._inner.wrap(command, handler, run)
+
+
+def _refuse(context: Context, argv: list[bytes]) -> Reply:
+    raise CommandError(errors.READ_ONLY)
+
+
+class EffectRecorder(Interceptor):
+    """Applies `commands.effect_rules`. Only `Rule.FINAL_STATE` observes the keyspace, which costs a call per key."""
+
+    def __init__(self, context: Context) -> None:
+        """`context` is that of committed writes."""
+        self._context, self._buffer = context, EffectBuffer()
+        self._observer = _TouchedKeys()
+        context.effects = self._buffer
+
+    def take(self) -> Effects | None:
+        """The effects since the last call, if there are any."""
+        buffer = self._buffer
+        if not (buffer.calls or buffer.needs or len(buffer.pieces) > 1):
+            return None
+        if buffer.has_new_indexes:
+            buffer.library.append((b"REDRAFT", b"INDEXES", encode_definitions(self._context.keyspace.library.indexes)))
+        library = pack_calls(buffer.library) if buffer.library else b""
+        effects = Effects([*map(pack_calls, buffer.pieces)], library, buffer.needs)
+        buffer.clear()
+        return effects
+
+    def wrap(self, command: Command, handler: Handler, run: RunHandler | None) -> tuple[Handler, RunHandler | None]:
+        rule = RULES.get(command.name, Rule.FINAL_STATE)
+        if command.kind is not Kind.DATA_WRITE or command.has_inner_calls or rule in (Rule.NOTHING, Rule.BY_HANDLER):
+            return handler, run
+        if rule is Rule.FINAL_STATE:
+            return partial(self._observed, handler), None
+        rewrite = None if isinstance(rule, Rule) else rule
+        return self._recording(command, handler, rewrite), partial(self._run, command, run) if run else None
+
+    def _recording(self, command: Command, handler: Handler, rewrite: Rewrite | None) -> Handler:
+        buffer, is_keyless, blind_argc = self._buffer, not command.has_keys, command.blind_argc
+
+        def execute(context: Context, argv: list[bytes]) -> Reply:
+            changes = context.db.changes
+            try:
+                reply = handler(context, argv)
+            except Exception as error:
+                if context.db.changes != changes and not isinstance(error, CommandError):
+                    buffer.needs |= FULL_COPY
+                raise
+            if context.db.changes != changes or is_keyless:
+                if rewrite is None or len(argv) == blind_argc:
+                    (buffer.calls if buffer.database == context.database else buffer.select(context.database)).append(
+                        argv
+                    )
+                else:
+                    try:
+                        rewrite(context, argv, reply)
+                    except Exception as error:  # noqa: BLE001 - it must not change the reply
+                        self._on_failure(error)
+            return reply
+
+        return execute
+
+    def _run(self, command: Command, run: RunHandler, context: Context, argvs: list[list[bytes]]) -> list[Reply] | None:
+        if (replies := run(context, argvs)) is not None:
+            call = command.joined and command.joined.maybe_call(argvs)
+            self._buffer.select(context.database).extend([call] if call else argvs)
+        return replies
+
+    def _observed(self, handler: Handler, context: Context, argv: list[bytes]) -> Reply:
+        keyspace, indexes = context.keyspace, context.keyspace.library.indexes
+        keyspace.observe(self._observer)
+        try:
+            return handler(context, argv)
+        finally:
+            keyspace.stop_observing(self._observer)
+            if keyspace.library.indexes is not indexes:
+                self._buffer.note_indexes()
+            try:
+                self._record_values(keyspace)
+            except Exception as error:  # noqa: BLE001 - it must not change the reply
+                self._on_failure(error)
+
+    def _record_values(self, keyspace: Keyspace) -> None:
+        touched, self._observer.keys = self._observer.keys, {}
+        hidden = keyspace.hidden()
+        for database, key in touched:
+            if hidden and key_slot(key) in hidden:
+                continue
+            if key in database and estimated_bytes(database, key) > MAX_VALUE_BYTES:
+                self._buffer.needs |= FULL_COPY
+            else:
+                record = database.record(key) if key in database else b""
+                record_value(self._buffer, keyspace.number_of(database), key, record, b"0", b"grestore")
+
+    def _on_failure(self, error: Exception) -> None:
+        if depends_on_machine(error):
+            raise error
+        log.error("a write could not be recorded, so followers will copy all data again", exc_info=error)
+        self._buffer.needs |= FULL_COPY
+
+    def on_expired(self, database: Database, keys: list[bytes]) -> None:
+        """Record keys that are about to be deleted or overwritten because they have expired."""
+        keyspace = self._context.keyspace
+        if keys and keyspace.undo_log is None and self._context.effects is not None:
+            self._buffer.select(keyspace.number_of(database)).append((b"DEL", *keys))
+
+
+class _TouchedKeys:
+    """Implements `keyspace.Observer`."""
+
+    def __init__(self) -> None:
+        self.keys: dict[tuple[Database, bytes], None] = {}
+
+    def on_write(self, database: Database, key: bytes, notify: bool) -> None:
+        self.keys[database, key] = None
+
+    def on_replace(self, number: int) -> None:
+        raise AssertionError("a command that replaces a database needs its own rule")
