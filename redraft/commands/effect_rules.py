@@ -9,6 +9,7 @@ import enum
 from collections.abc import Callable
 from functools import partial
 
+import redraft.commands.all  # noqa: F401 - declares the commands in their order
 from redraft.commands import lists, sorted_set_pops, stream_effects
 from redraft.commands.command import Reply
 from redraft.commands.conditional_strings import parse_msetex

@@ -73,6 +73,16 @@ def is_fenced(command: Command) -> bool:
     return command.name in _FOR_CLIENTS if command.internal else "write" in command.flags
 
 
+def is_state_change(argv: list[bytes]) -> bool:
+    """Whether a call is a REDRAFT APPLY that adds no data. Even a full node accepts it."""
+    return argv[:2] == [b"REDRAFT", b"APPLY"] and not adds_data(argv[4])
+
+
+def adds_data(effects: bytes) -> bool:
+    """Whether effects may need memory or disk space."""
+    return bool(effects) and not effects.startswith(INSTALL)
+
+
 def apply_call(expected: int, state: ReplicationState, effects: bytes) -> list[bytes]:
     """The call for one shard."""
     return [b"REDRAFT", b"APPLY", b"%d" % expected, encode(state), effects]
@@ -105,4 +115,5 @@ def _unblock_writers(context: Context) -> None:
     for waiter in context.keyspace.waiters.replicated():
         if waiter.consumes:
             context.keyspace.remove_waiter(waiter.token)
-            context.served.append((waiter.token, CommandError(errors.UNBLOCKED_BY_CHANGE)))
+            # The node of a placeholder is woken, and learns the role with its next lock.
+            context.served.append((waiter.token, waiter if waiter.node else CommandError(errors.UNBLOCKED_BY_CHANGE)))

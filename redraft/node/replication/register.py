@@ -15,10 +15,10 @@ from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.commands.replication import (
     ANY_VERSION,
-    INSTALL,
     OUTDATED,
     READ_RECORDS,
     READ_STATE,
+    adds_data,
     apply_call,
     decode_records,
     decode_report,
@@ -176,12 +176,16 @@ class _Apply(Operation):
         self._expected, self._state, self._effects, self._refusal = expected, state, effects, ""
         self.replies = Future[list[bytes]]()
         self.weight += len(effects) // EFFECT_BYTES
+        self.ignores_pauses = not effects
         self._calls = unpack_calls(effects)
+        self._planned: tuple[object, ...] = ()
         self.has_renames = False
         """Whether it has done nothing, because a RENAME spans shards."""
 
     def plan(self, slot_map: SlotMap) -> None:
-        self.targets = [] if self._refusal else [*slot_map.all_shards()]
+        if self._planned == (inputs := (slot_map.version, self._refusal, *slot_map.all_shards())):
+            return
+        self._planned, self.targets = inputs, [] if self._refusal else [*slot_map.all_shards()]
         parts = [self._effects] * len(self.targets)
         if self._effects and len(parts) > 1:
             parts = maybe_divide(self._calls, slot_map.owners, self.targets) or []
@@ -192,8 +196,7 @@ class _Apply(Operation):
         raise AssertionError("it is never speculative")
 
     def refuse(self, errors: Mapping[int, str], only: Callable[[Command], bool] | None = None) -> None:
-        adds_data = self._effects and not self._effects.startswith(INSTALL)
-        if only is None or (adds_data and only(_ANY_EFFECT)):
+        if only is None or (adds_data(self._effects) and only(_ANY_EFFECT)):
             self._refusal = errors[min(errors)]
 
     def complete(self, replies: list[bytes]) -> None:

@@ -8,7 +8,9 @@ from dataclasses import dataclass
 from typing import NoReturn
 
 from redraft.commands.command import Command, Kind, Reply
+from redraft.commands.errors import READ_ONLY
 from redraft.commands.lock_keys import keys_of
+from redraft.commands.replication import is_fenced
 from redraft.commands.tally import Tally
 from redraft.error_codes import REPLICA_CORRUPT, REPLY_TOO_LARGE, VALUE_LOST
 from redraft.errors import CommandError
@@ -273,6 +275,8 @@ class Execution:
         if is_counted and not is_logged and (self._spanning in (None, command) or command.internal):
             self.tally.add_lookups(*self.used[shard].last_lookups())
         if command.kind is Kind.DATA_WRITE:
+            if shard in self._grants and self._grants[shard].is_fenced and is_fenced(command):
+                raise _Refused(READ_ONLY)
             effects = self._unit_effects.setdefault(shard, [])
             if isinstance(reply, CommandError) and reply.text.startswith("OOM"):
                 raise _Refused(reply.text)

@@ -27,6 +27,8 @@ class Operation(ABC):
 
     submit: Callable[[Operation], None]
     """Queues another operation at the same coordinator."""
+    ignores_pauses = False
+    """For a direct write that changes no data. It must not share a batch."""
 
     def __init__(self, session: Session) -> None:
         self.session = session

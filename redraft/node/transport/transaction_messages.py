@@ -224,6 +224,8 @@ class Granted(LockMessage, frozen=True):
     limited: dict[DbKey, bool] = {}
     """The keys with waiters to which the lock permits adding only `Lock.max_added` elements in all. True marks a
     stream, whose consumers other changes wake too."""
+    is_fenced: bool = False
+    """Whether the cluster is no primary. That cannot change while a lock is held."""
 
 
 class Waiting(LockMessage, frozen=True):

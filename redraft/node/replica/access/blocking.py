@@ -234,7 +234,8 @@ class Blocking:
         """Whether `end_straddling` ended a local wait. The same log command is used for disconnected clients."""
         if not isinstance(reply, CommandError) or reply.text != errors.UNBLOCKED_BY_CHANGE:
             return False
-        return token in self._calls and self._calls[token].command is not None
+        is_primary = self._shard.executor.fence is None
+        return is_primary and token in self._calls and self._calls[token].command is not None
 
     def clear(self) -> None:
         """On becoming leader, end all waits left by earlier leaders or an earlier run of this node, including those

@@ -16,6 +16,8 @@ Only the owner of a slot removes its expired keys and fields, so each is reporte
 Cycles skip those of hidden slots (`expiry_cursor`). They also spare locked keys, since a transaction may execute at a
 time before their deadlines.
 
+Only a primary removes expired keys. Elsewhere a cycle just advances the time and removes idempotency records.
+
 Invariant: each database has at most one cycle in flight.
 """
 
@@ -111,7 +113,8 @@ class ActiveExpiry:
     def next_deadline_ms(self) -> int:
         """The first deadline of a key or hash field that is subject to active expiry, or `NEVER_MS`."""
         keyspace, first_ms = self._shard.keyspace, NEVER_MS
-        for each in keyspace.parts() if self._node.settings.active_expire else [keyspace.idempotency_records]:
+        removes_keys = self._node.settings.active_expire and self._shard.executor.fence is None
+        for each in keyspace.parts() if removes_keys else [keyspace.idempotency_records]:
             if each.deadlines.size or each.field_deadlines.size:
                 first_ms = min(first_ms, each.expiry_index.first_ms(), each.field_deadlines.first_ms())
         return first_ms
@@ -141,12 +144,13 @@ class ActiveExpiry:
         self._set_timer((node.steady_ms + wait_ms) * 1_000_000)
         clock_ms = self._shard.read_clock.clock_ms
         databases = self._shard.keyspace.databases
+        removes_keys = node.settings.active_expire and self._shard.executor.fence is None
         self._behind.intersection_update(databases)  # a reloaded keyspace omits empty databases
         for number, database in databases.items():
             if self._is_in_flight(number):
                 continue
             # A cycle in any database also deletes expired idempotency records.
-            has_keys_to_remove = node.settings.active_expire and database.needs_expiry(clock_ms)
+            has_keys_to_remove = removes_keys and database.needs_expiry(clock_ms)
             if has_keys_to_remove and (cursor := self._maybe_cursor(number)):
                 has_keys_to_remove = cursor.has_due(clock_ms)
             if has_keys_to_remove and self._locks.is_active:
@@ -168,7 +172,11 @@ class ActiveExpiry:
     def _maybe_cursor(self, number: int) -> ExpiryCursor | None:
         """A database's cursor, if cycles have to skip hidden slots."""
         keyspace, cursor = self._shard.keyspace, self._cursors.get(number)
-        if not (hidden := keyspace.hidden()) or self._node.table.log_level < OWNER_EXPIRY:
+        if (
+            not (hidden := keyspace.hidden())
+            or self._node.table.log_level < OWNER_EXPIRY
+            or self._shard.executor.fence is not None
+        ):
             self._cursors.clear()
             return None
         database = keyspace.database(number)
@@ -228,7 +236,7 @@ class ActiveExpiry:
         else:
             argv = [b"REDRAFT", b"REAP", b"%d" % count]
             has_backlog = due > count + MIN_KEYS or has_field_backlog
-        if has_backlog:
+        if has_backlog and self._shard.executor.fence is None:
             self._behind.add(number)
         else:
             self._behind.discard(number)

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from redraft.commands.blocking_calls import BlockingCall
 from redraft.commands.command import Command, Reply
-from redraft.commands.errors import WRONG_TYPE
+from redraft.commands.errors import UNBLOCKED_BY_CHANGE, WRONG_TYPE
 from redraft.commands.placeholders import IS_FIRST, IS_LAST, IS_PRESENT, removal
 from redraft.error_codes import UNKNOWN_OUTCOME
 from redraft.errors import CommandError
@@ -24,6 +24,7 @@ from redraft.node.transactions.client_operations import SPECULATIVE_WEIGHT
 from redraft.node.transactions.execution import Execution, UnitState
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.prediction.calls import ShardCalls
+from redraft.node.transport.transaction_messages import Granted
 from redraft.resp.reply import NIL_ARRAY, PairMap, Status
 from redraft.slots import key_slot
 
@@ -281,6 +282,11 @@ class TryOperation(Operation):
                     if resolved[at := call.id_position(index)] != b"+":
                         resolved[at] = stream_id
         self.registration = Registration(group, call._replace(argv=resolved), calls.time_ms, layout, is_shared)
+
+    def on_locked(self, grants: Mapping[int, Granted]) -> None:
+        for grant in grants.values():
+            if grant.is_fenced and self.group.began_ms and self.group.call.consumes:
+                self.error = CommandError(UNBLOCKED_BY_CHANGE)
 
     def refuse(self, errors: Mapping[int, str], only: Callable[[Command], bool] | None = None) -> None:
         if only is not None and (self.group.began_ms or not only(self.group.command)):

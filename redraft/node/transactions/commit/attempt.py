@@ -12,6 +12,7 @@ from typing import NoReturn
 from msgspec import structs
 
 from redraft.commands.command import Command, Kind
+from redraft.commands.errors import READ_ONLY
 from redraft.commands.lock_keys import ANY_NUMBER, most_served
 from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
@@ -59,7 +60,7 @@ MAX_EXPIRED_ATTEMPTS = 3
 COSTLY_NS, COSTLY_WEIGHT = 10_000_000, 1000
 """An attempt below both has not caused the stall in which its locks expired, so that is an ordinary failure."""
 TOO_SLOW = "TRYAGAIN the node was busy for longer than election-timeout while other clients waited for these keys"
-_REFUSALS, _WEIGHT = attrgetter("refusal", "lacks_replicas"), attrgetter("weight")
+_REFUSALS, _WEIGHT = attrgetter("refusal", "lacks_replicas", "is_fenced"), attrgetter("weight")
 MAX_PREVIEW_WEIGHT = 64
 """Direct commands must execute twice for it, which pays only while a node has this few of them in progress."""
 
@@ -370,6 +371,8 @@ class Attempt:
             operation.on_locked(grants)
         if not any(chain.from_iterable(map(_REFUSALS, grants.values()))):
             return
+        if fenced := {shard: READ_ONLY for shard, grant in grants.items() if grant.is_fenced}:
+            self._refuse(fenced, lambda command: "write" in command.flags and not command.internal)
         if full := {shard: grant.refusal for shard, grant in grants.items() if grant.refusal}:
             self._refuse(full, lambda command: command.denies_oom)
         if lacking := {shard: TOO_FEW_REPLICAS for shard, grant in grants.items() if grant.lacks_replicas}:

@@ -86,6 +86,7 @@ class LockSet:
             self._is_speculative |= operation.is_speculative
             self._feeds_waiter |= operation.feeds_waiter
         self.is_shared = self._is_read_only and not self._is_speculative
+        self._is_read_only |= operations[0].ignores_pauses
         if self.keys.is_whole or not locks_keys:
             self.keys = whole_shard(is_shared=self.is_shared)
         self._wanted: dict[int, KeySet] = {}

@@ -158,7 +158,9 @@ class Speculation:
         granted = keys_by_shard(self._env.slot_map, lacking.without(lacking.without(locks.keys)), shards)
         self._follow_grants(added | {shard for shard, keys in granted.items() if keys})
         self._on_locked()
-        if self.time_ms != time_ms or any(each.refusal or each.lacks_replicas for each in locks.grants.values()):
+        if self.time_ms != time_ms or any(
+            each.refusal or each.lacks_replicas or each.is_fenced for each in locks.grants.values()
+        ):
             return False
         return all(shard in locks.grants and locks.grants[shard].index == index for shard, index in indexes.items())
 

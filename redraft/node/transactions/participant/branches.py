@@ -213,6 +213,7 @@ class Branches:
             awaited,
             self._locks.waiter_keys.popped_ends.intersection(product(awaited, (True, False))),
             self._locks.waiter_keys.queues_among(granted.written or set()) if granted.is_limited else {},
+            shard.executor.fence is not None,
         )
         self._messenger.send(branch.sender, grant)
 

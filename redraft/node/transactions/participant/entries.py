@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from operator import attrgetter
 
+from redraft.commands.replication import is_state_change
 from redraft.error_codes import NO_DISK
 from redraft.ids import NodeId
 from redraft.keyspace.key_set import KeySet, encode_keys
@@ -60,7 +61,8 @@ def admit(
 ) -> str | None:
     """Reserve disk space and memory for submitted writes, or return their refusal."""
     if not shard_ctx.shard.admit_entry(logged_bytes):
-        return NO_DISK
+        calls = calls_of(node.table, submit.sections)
+        return None if calls and all(is_state_change(argv) for _, argv, _ in calls) else NO_DISK
     if node.memory.guard.limits_pages:
         speculated = calls_of(node.table, [each for each in submit.sections if not each.protocol])
         direct = calls_of(node.table, [each for each in submit.sections if each.protocol])
