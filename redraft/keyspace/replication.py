@@ -88,7 +88,7 @@ class ReplicationState(msgspec.Struct, frozen=True, array_like=True):
 
 
 INITIAL = ReplicationState()
-encode = msgspec.msgpack.Encoder(order="deterministic").encode
+encode = msgspec.msgpack.Encoder().encode
 decode_state = msgspec.msgpack.Decoder(ReplicationState).decode
 
 
