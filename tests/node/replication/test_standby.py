@@ -97,8 +97,8 @@ def test_beyond_the_retained_effects_it_keeps_its_data_until_a_new_copy_is_whole
     west("DEL old", *TRANSFER, "SAVE")
     regions.is_cut = False
     regions.until(lambda: regions.status("east").state.needs_copy)
-    regions.until(lambda: seen.add((transfers(east), east("DBSIZE"))) or not regions.status("east").state.needs_copy)
-    assert seen == {(1, 5), (2, 4)}
+    regions.until(lambda: seen.add((*east("MULTI", f"GET {B}", "DBSIZE", "EXEC"),)) or (b"2", 4) in seen)
+    assert seen == {(b"1", 5), (b"2", 4)}
 
 
 def test_a_switchover_and_its_reverse_lose_nothing_and_need_no_copy():
