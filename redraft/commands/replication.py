@@ -24,6 +24,7 @@ DIVERGED = "ERR a write of the source failed at the standby: "
 READ_STATE = [b"REDRAFT", b"REPLICATION-STATE"]
 INSTALL = b"*2\r\n$7\r\nREDRAFT\r\n$7\r\nINSTALL\r\n"
 """The effect that replaces all data by the staged copy, and drops the functions and indexes."""
+APPLY = [b"REDRAFT", b"APPLY"]
 READ_RECORDS = [b"REDRAFT", b"RECORDS"]
 _FOR_CLIENTS = {
     f"redraft|{name}" for name in ("store", "functions", "unload", "receipt", "index", "alias", "drop-index")
@@ -75,7 +76,7 @@ def is_fenced(command: Command) -> bool:
 
 def is_state_change(argv: list[bytes]) -> bool:
     """Whether a call is a REDRAFT APPLY that adds no data. Even a full node accepts it."""
-    return argv[:2] == [b"REDRAFT", b"APPLY"] and not adds_data(argv[4])
+    return argv[:2] == APPLY and not adds_data(argv[4])
 
 
 def adds_data(effects: bytes) -> bool:
@@ -85,7 +86,7 @@ def adds_data(effects: bytes) -> bool:
 
 def apply_call(expected: int, state: ReplicationState, effects: bytes) -> list[bytes]:
     """The call for one shard."""
-    return [b"REDRAFT", b"APPLY", b"%d" % expected, encode(state), effects]
+    return [*APPLY, b"%d" % expected, encode(state), effects]
 
 
 @_internal(

@@ -62,6 +62,7 @@ TO_SHARD_CHANNEL = "to_shard_channel"
 STATELESS = "stateless"
 WHILE_UNCONFIRMED = "while_unconfirmed"
 SHOWS_CREDENTIALS = "shows_credentials"
+CHANGES_USERS = "changes_users"
 
 TRAITS = {
     NEEDS_KEYS: (
@@ -139,6 +140,7 @@ TRAITS = {
         "An admin command that anonymous clients may run at a node that cannot confirm its users: it gives them no "
         "credentials, and changes no settings, users, members or placement."
     ),
+    CHANGES_USERS: "Refused outside a primary cluster, like a write.",
     SHOWS_CREDENTIALS: "Like `while_unconfirmed`, but its reply may reveal users' passwords or hashes, if any exist.",
 }
 """Every trait, and what it means."""

@@ -688,8 +688,8 @@ class Keyspace:
     def statistics(self) -> dict[str, int]:
         """Counts for INFO."""
         return {
-            "keys": sum(len(database) for database in self.databases.values()),
-            "expires": sum(len(database.deadlines) for database in self.databases.values()),
+            "keys": sum(len(database) for database in self.visible_databases().values()),
+            "expires": sum(len(database.deadlines) for database in self.visible_databases().values()),
             "expired": sum(database.expired for database in self.databases.values()),
             "dirty_keys": self.dirty_keys(),
             "graveyard": len(self.lazy_free),

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from redraft.commands.command import Command
 from redraft.commands.field_expiry import cold_hashes
+from redraft.commands.replication import APPLY
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import SELECTS
 from redraft.commands.value_keys import may_read_values, value_keys
@@ -15,6 +16,7 @@ from redraft.keyspace.cold.store import ColdKey
 from redraft.keyspace.keyspace import Keyspace
 from redraft.shard import entry
 from redraft.shard.reply_plans import decode_plan
+from redraft.shard.source_effects import effects_of
 
 _NUMBER = re.compile(rb"\d{1,10}")
 _FIRST_WORDS = re.compile(rb"\*\d+\r\n\$\d+\r\n(\w+)\r\n\$\d+\r\n([\w-]{0,32})")
@@ -38,6 +40,9 @@ def of_calls(
     for argv in argvs:
         if (command := command_of(table, argv)) is None:
             yield ()
+            continue
+        if command.internal and argv[:2] == APPLY:
+            yield [key for number, call in effects_of(argv) for key in next(of_calls(keyspace, table, [call], number))]
             continue
         if SELECTS in command.traits and _NUMBER.fullmatch(argv[-1]):
             database = int(argv[-1])

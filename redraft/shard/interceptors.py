@@ -53,7 +53,10 @@ class Fence(Interceptor):
         self._inner = Interceptor() if inner is None else inner
 
     def wrap(self, command: Command, handler: Handler, run: RunHandler | None) -> tuple[Handler, RunHandler | None]:
-        return (_refuse, None) if is_fenced(command) else self._inner.wrap(command, handler, run)
+        # The internal commands of clients are refused before they are logged. A recovery needs some of them too.
+        return (
+            (_refuse, None) if is_fenced(command) and not command.internal else self._inner.wrap(command, handler, run)
+        )
 
 
 def _refuse(context: Context, argv: list[bytes]) -> Reply:

@@ -5,7 +5,7 @@ During a full copy, database `staging + n` has the source's database n, and data
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import groupby
 from operator import itemgetter
 
@@ -15,11 +15,13 @@ from redraft.commands import parse
 from redraft.commands.command import Reply
 from redraft.commands.context import Context
 from redraft.commands.effect_buffer import FULL_COPY
+from redraft.commands.replication import APPLY
 from redraft.commands.slot_moves import add_portion
 from redraft.commands.stream_arguments import strict_id
 from redraft.errors import CommandError, CorruptDataError
 from redraft.keyspace.indexes import decode_definitions
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.replication import decode_state
 from redraft.values.stream_node import MAX_ID, format_id
 
 Execute = Callable[[list[list[bytes]], int, bool], list[Reply]]
@@ -46,6 +48,24 @@ def as_command(argv: list[bytes]) -> list[bytes]:
         return argv
     end = strict_id(argv[-1]) + 1
     return [b"XTRIM", argv[2], *([b"MAXLEN", b"0"] if end > MAX_ID else [b"MINID", format_id(end)]), b"ACKED"]
+
+
+def effects_of(argv: list[bytes]) -> Iterator[tuple[int, list[bytes]]]:
+    """The effects of a logged REDRAFT APPLY, each with its database, unless they are part of a full copy."""
+    database = 0
+    for call in () if decode_state(argv[3]).staging else unpack_calls(argv[4]):
+        if call[0] != b"SELECT":
+            yield database, as_command(call)
+        elif call[-1].isdigit():
+            database = int(call[-1])
+
+
+def expanded(database: int, argv: list[bytes]) -> list[tuple[int, list[bytes]]]:
+    """A logged command for display. REDRAFT APPLY shows the new version and role, and its effects follow it."""
+    if argv[:2] != APPLY:
+        return [(database, argv)]
+    state = decode_state(argv[3])
+    return [(database, [*APPLY, b"%d" % state.version, state.role.name.encode()]), *effects_of(argv)]
 
 
 class SourceEffects:

@@ -42,6 +42,7 @@ _sub = partial(command, flags="admin noscript loading stale", group="server", si
 
 @_sub(
     "ACL SETUSER", -3, summary="Create or modify a user on all nodes", complexity="O(N) where N is the number of users",
+    traits="after_replies changes_users",
     syntax="username [rule...]", secrets=subcommand_arguments, level=USERS,
     history="6.2.0 Takes channel patterns; 7.0.0 Takes selectors, and key patterns for reading or writing",
 )  # fmt: skip
@@ -64,6 +65,7 @@ def setuser(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_sub(
     "ACL DELUSER", -3, summary="Delete users on all nodes and close their connections",
+    traits="after_replies changes_users",
     complexity="O(N) where N is the number of users", syntax="username...", level=USERS,
 )  # fmt: skip
 def deluser(context: SessionContext, argv: list[bytes]) -> Any:
@@ -82,6 +84,7 @@ def deluser(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_sub(
     "ACL LOAD", 2, summary="Replace the users on all nodes by those in this node's ACL file",
+    traits="after_replies changes_users",
     complexity="O(N) where N is the number of users", level=USERS,
 )  # fmt: skip
 def load(context: SessionContext, argv: list[bytes]) -> Any:

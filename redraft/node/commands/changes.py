@@ -27,6 +27,7 @@ from redraft.raft.errors import CompactedError
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import Entry, EntryKind
 from redraft.shard import entry as entries
+from redraft.shard.source_effects import expanded
 from redraft.shard.transaction_entries import execution_header, is_abort, is_prepare, readable
 
 _FLAGS = "noscript no_multi admin"
@@ -64,8 +65,8 @@ def _format_changes(found: list[Entry], count: int) -> list[Any]:
     reply: list[Any] = []
     for entry in found:
         if _is_change(entry):
-            logged = entries.commands(entry.data)
-            commands = [[each.database, *as_client_command(readable(each.argv))] for each in logged]
+            logged = [call for each in entries.commands(entry.data) for call in expanded(*each)]
+            commands = [[database, *as_client_command(readable(argv))] for database, argv in logged]
             reply.append([entry.index, execution_header(entry.data, entries.header(entry.data)).time_ms, commands])
             if len(reply) == count:
                 break

@@ -286,7 +286,7 @@ def digest(context: SessionContext, argv: list[bytes]) -> Any:
     is_empty = True
     for shard_ctx in filter(_has_replica, context.node.shards):
         shard_ctx.refresh()
-        for number, database in shard_ctx.shard.keyspace.databases.items():
+        for number, database in shard_ctx.shard.keyspace.visible_databases().items():
             for key in database.keys_from(b""):
                 if database.exists(key, shard_ctx.state_ms):
                     whole.update(b"%d %d " % (number, len(key)) + key)

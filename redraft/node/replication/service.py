@@ -6,6 +6,8 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any
 
+from redraft.keyspace.replication import Role
+from redraft.node.admission.read_only import refuse_writes
 from redraft.node.replication.coroutines import Task
 from redraft.node.replication.register import Register
 from redraft.node.replication.standby.driver import Driver
@@ -39,9 +41,15 @@ class ReplicationService:
         self.driver = Driver(node, self.register, copier, self.status)
         self.requests = RoleRequests(node, self.register, self.driver)
         self.status.changed.subscribe(self.driver.wake)
+        self.status.role_changed.subscribe(self._on_role_changed)
         node.registry.session_closed.subscribe(self.standbys.forget)
         for each in node.shards:
             self.add_shard(each)
+
+    def _on_role_changed(self) -> None:
+        checks, is_primary = self._node.policy.request_checks, self.status.state.role is Role.PRIMARY
+        checks[:] = [each for each in checks if each is not refuse_writes] + ([] if is_primary else [refuse_writes])
+        self._node.memory.eviction.set_role(is_primary=is_primary)
 
     def add_shard(self, shard_ctx: ShardContext) -> None:
         """Follow a replica's state."""

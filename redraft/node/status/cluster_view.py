@@ -137,7 +137,7 @@ def _warnings(node: Node) -> Iterator[str]:
 
 def visible_keys(keyspace: Keyspace) -> int:
     """Count the keys of all databases, except those that a slot migration hides."""
-    return sum(keyspace.count_visible(each, is_exact=False) for each in keyspace.databases.values())
+    return sum(keyspace.count_visible(each, is_exact=False) for each in keyspace.visible_databases().values())
 
 
 def _replica_report(node: Node, shard_ctx: ShardContext) -> ReplicaReport:

@@ -77,7 +77,7 @@ def shard_values(node: Node, shard_ctx: ShardContext, slots: int) -> tuple[float
     raft, keyspace = shard.raft, shard.keyspace
     replicas = node.network.members.of_shard(shard)
     keys = volatile = size_bytes = expired = 0
-    for database in keyspace.databases.values():
+    for database in keyspace.visible_databases().values():
         expired += database.expired
         if database.size:
             keys += database.size

@@ -174,7 +174,7 @@ class MemoryQuota:
     def evictable_bytes(self) -> int:
         """The bytes of the keys that the policy may evict, estimated from the mean size of a key."""
         policy = self._node.settings.maxmemory_policy
-        if policy == "noeviction" or self._eviction_hold.is_active:
+        if policy == "noeviction" or self._eviction_hold.is_active or self._shard.executor.fence is not None:
             return 0
         if not policy.startswith("volatile"):
             return self._held_bytes()

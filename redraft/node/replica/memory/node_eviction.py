@@ -82,7 +82,7 @@ class NodeEviction:
         self._growth_budget_ns = GROWTH_BUDGET_NS
         self._lowest_excess: tuple[int, int] | None = None
         """The lowest excess since the limit was exceeded, and when it was reached."""
-        self._has_taken_over = False
+        self._has_taken_over, self._is_primary = False, True
         self._announced_at_ms = 0
         """When the peers can be expected to know this node's settings, and this node theirs."""
         self._unavailable_since_ms: dict[int, int] = {}
@@ -107,8 +107,14 @@ class NodeEviction:
         next tick looks at all shards."""
         self._backlog_bytes, self._table_version = None, -1
 
+    def set_role(self, *, is_primary: bool) -> None:
+        """Only a primary cluster evicts. This may be called while an entry is being applied."""
+        self._is_primary = is_primary
+        self._reset_measurements()
+        self._schedule_tick()
+
     def _is_enabled(self) -> bool:
-        is_suspended = self._node.loading or self._hold.is_active or self._pause.is_active
+        is_suspended = self._node.loading or self._hold.is_active or self._pause.is_active or not self._is_primary
         return self._node.settings.maxmemory_policy != "noeviction" and not is_suspended
 
     def _on_settings_changed(self) -> None:

@@ -1,0 +1,19 @@
+"""Refuses clients' writes early while the cluster is no primary. A node may not know yet, so the shards decide
+(`shard.interceptors`)."""
+
+from __future__ import annotations
+
+from redraft.commands import errors
+from redraft.commands.command import Command
+from redraft.commands.traits import CHANGES_USERS, EXECUTES_QUEUE
+from redraft.errors import CommandError
+from redraft.node.sessions.session import Session
+
+
+def refuse_writes(session: Session, command: Command, argv: list[bytes]) -> None:
+    """A `RequestCheck`. A script is refused only when it writes."""
+    if "write" in command.flags or CHANGES_USERS in command.traits:
+        raise CommandError(errors.READ_ONLY)
+    if session.multi and EXECUTES_QUEUE in command.traits:
+        for queued, call in session.multi:
+            refuse_writes(session, queued, call)

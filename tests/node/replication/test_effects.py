@@ -1,0 +1,223 @@
+"""The effects of all writes reproduce the data at a standby, at any later time and with any number of shards."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from redraft.commands.command import Kind
+from redraft.commands.effect_rules import RULES
+from redraft.commands.replication import DIVERGED, INSTALL, OUTDATED, apply_call
+from redraft.commands.table import TABLE
+from redraft.keyspace import bulk
+from redraft.keyspace.replication import INITIAL, Needs, Role
+from redraft.shard import cold_keys
+from redraft.shard.interceptors import pack_calls
+from redraft.shard.source_effects import unpack_calls
+from redraft.values.list import List
+from support.cross_shard import run, sharded_fleet
+from support.effects import (
+    LIBRARY,
+    STRATEGIES,
+    apply,
+    contents_of,
+    drain,
+    finish,
+    random_writes,
+    record,
+    scenarios,
+    state_of,
+)
+from support.shards import FourShardWorld, finish_moves
+from support.tries import tries
+from support.world import World
+
+
+def standby(kind: type[World] = FourShardWorld, **settings: object) -> World:
+    world = kind(**settings)  # type: ignore[arg-type]
+    assert not apply(world, role=Role.STANDBY)
+    return world
+
+
+def follow(source: World, steps: Iterator[object]) -> None:
+    """Through a standby with one shard, to one with four. Their clocks are past all short TTLs."""
+    middle, last = standby(World), standby()
+    recorded, cascaded = record(source), record(middle)
+    for each in (middle, last):
+        each.advance(30_000)
+    for step in steps:
+        assert not any(each.needs & Needs.FULL_COPY for each in recorded)
+        assert not apply(middle, drain(recorded)), step
+        assert state_of(middle) == (expected := state_of(source)), step
+        assert not apply(last, drain(cascaded)), step
+        assert state_of(last) == expected, step
+
+
+def lines_of(data: bytes) -> list[str]:
+    return [b" ".join(argv).decode() for argv in unpack_calls(data) if argv[0] != b"SELECT"]
+
+
+def test_every_logged_command_has_a_rule():
+    commands = [each for top in TABLE for each in (top, *top.subcommands.values()) if not top.name.startswith("temp.")]
+    writes = [each for each in commands if each.kind is Kind.DATA_WRITE]
+    assert {each.name for each in writes if not (each.is_speculative or each.is_coordinated)} == RULES.keys()
+
+
+@pytest.mark.parametrize("seed", range(tries(1)))
+@pytest.mark.parametrize("family", STRATEGIES)
+def test_random_writes_reach_a_standby(family, seed):
+    source = World(notify_keyspace_events="KEA" if seed % 2 else "", stream_node_max_entries=3)
+    source.connect()("PSUBSCRIBE *")
+    follow(source, random_writes(source, family, seed, 12))
+
+
+def test_every_command_of_redis_reaches_a_standby():
+    follow(source := World(), scenarios(source))
+
+
+def test_documents_indexes_receipts_and_evictions_reach_a_standby():
+    lines = """JSON.SET a $ {"n":2,"s":"x","t":true,"l":[1]}; JSON.MSET b $ {"x":1} a $.m 3 b $.y 2 a $.no.no 1
+        JSON.MERGE a $ {"m":null}; JSON.NUMINCRBY a n 0.1; JSON.NUMMULTBY a n 3; JSON.NUMPOWBY a n 2; JSON.TOGGLE a t
+        JSON.STRAPPEND a s "y"; JSON.ARRAPPEND a l 2 3; JSON.ARRINSERT a l 0 7; JSON.ARRPOP a l; JSON.ARRTRIM a l 1 1
+        JSON.CLEAR a n; JSON.FORGET b x; COPY b c; JSON.DEL b y; JSON.DEL c y IMPORTED; RENAME a b
+        FT.CREATE i PREFIX 1 h SCHEMA f TAG; HSET h1 f 1; HSET h2 f 1; FT.ALIASADD other i
+        FT.DROPINDEX i DD; FT.CREATE j SCHEMA f TAG
+        MULTI; FT.CREATE k SCHEMA f TAG; FLUSHALL; FT.CREATE l SCHEMA f TAG; HSET h f 1; EXEC
+        HPEXPIREAT h 1970324836974593 IMPORTED FIELDS 1 f; REDRAFT ONCE name INCR a
+        MOVE a 1; SWAPDB 0 1; INCR a; RENAME a b; INCR b; RENAME b {b}2; RENAME {b}2 c
+        CONFIG SET maxmemory-policy allkeys-random maxmemory 1"""
+    source = World()
+
+    def steps() -> Iterator[str]:
+        client = source.connect()
+        for line in lines.splitlines():
+            assert not [reply for reply in map(client, line.strip().split("; ")) if isinstance(reply, Exception)]
+            source.advance(20)
+            yield line
+        assert client("DBSIZE") == 0
+
+    follow(source, steps())
+
+
+@pytest.mark.parametrize(
+    ("line", "expected", "needs"),
+    [
+        ("SADD s m", [], 0),
+        ("INCR s", [], 0),
+        ("SCRIPT LOAD return", [], 0),
+        ("SPOP s", ["SREM s m"], 0),
+        ("SET a 1 NX GET EX 1", ["SET a 1 PXAT 1700000001005"], 0),
+        ("APPEND old x", ["DEL old", "APPEND old x"], 0),
+        ("HINCRBYFLOAT h g 0.5", ["HDEL h f", "HSET h g 1.5"], 0),
+        ("HEXPIRE h 1 FIELDS 1 g", ["HDEL h f", "HPEXPIREAT h 1700000001005 FIELDS 1 g"], Needs.FIELD_TTLS),
+        ("JSON.MSET j $ 1", ["JSON.SET j $ 1"], Needs.JSON),
+        ("EVAL redis.call('INCR','old') 0", ["DEL old", "INCR old"], 0),
+        ("SWAPDB 3 4", ["SWAPDB 3 4"], 0),
+    ],
+)
+def test_effects_depend_on_neither_time_nor_chance(line, expected, needs):
+    client = (world := World(active_expire="no")).connect()
+    client.pipeline("SADD s m", "SET old 1 PX 1", "HSET h f 1 g 1", "HPEXPIRE h 1 FIELDS 1 f")
+    recorded = record(world)
+    world.advance(5)
+    client(line)
+    assert sum(each.needs for each in recorded) == needs
+    assert lines_of(drain(recorded)) == expected
+
+
+@pytest.mark.parametrize("effect", ["LPUSH a 1", "RENAME b a", "NEWER a", "SET a", "REDRAFT INSTALL"])
+def test_a_failed_effect_is_reported_and_remembered(effect):
+    assert apply(world := standby(), "SET a 1", effect).startswith(DIVERGED)
+    assert finish(world, world.node.replication.register.read()).state.needs_copy
+
+
+def test_outdated_or_incomplete_effects_change_nothing():
+    world, effects = standby(), pack_calls([[b"SET", b"a", b"1"]])
+    assert finish(world, world.node.replication.register.write(INITIAL, effects)).text == OUTDATED
+    assert all("RESP" in apply(world, effects + effects[:end]) for end in range(1, len(effects)))
+    assert not contents_of(world)
+
+
+def test_effects_reach_subscribers_caches_readers_indexes_and_the_change_feed():
+    world = World(notify_keyspace_events="EA")
+    client, subscriber, reader, cache = (world.connect() for _ in range(4))
+    client("FT.CREATE i SCHEMA f TAG")
+    subscriber("SUBSCRIBE __keyevent@0__:hset")
+    cache.pipeline("HELLO 3", "CLIENT TRACKING ON", "HGETALL h")
+    reader.pipeline("XREAD BLOCK 0 STREAMS s $")
+    assert not apply(world, role=Role.STANDBY)
+    assert not apply(world, "HSET h f x", "XADD s 1-1 a b")
+    assert subscriber.replies()[0][-1] == b"h"
+    assert cache.replies() == [[b"invalidate", [b"h"]]]
+    assert reader.replies() == [[[b"s", [[b"1-1", [b"a", b"b"]]]]]]
+    assert client("FT.SEARCH i @f:{x} NOCONTENT") == [1, b"h"]
+    assert "[0, b'REDRAFT', b'APPLY', b'2', b'STANDBY'], [0, b'HSET', b'h'" in str(client("REDRAFT CHANGES 1 FROM -"))
+
+
+def test_the_cold_values_of_effects_are_predicted_and_read():
+    world = standby(World, value_cache_size=1)
+    apply(world, "SELECT 2", f"SET a {'x' * 5000}")
+    world.connect().ask("BGSAVE")
+    world.finish()
+    world.restart()
+    call = apply_call(0, INITIAL, effects := pack_calls([[b"SELECT", b"2"], [b"APPEND", b"a", b"y"]]))
+    assert len(next(cold_keys.of_calls(world.node.shards[0].shard.keyspace, world.node.table, [call], 0))) == 1
+    assert not apply(world, effects)
+    assert world.connect().pipeline("SELECT 2", "STRLEN a")[1] == 5001
+
+
+def test_a_staged_copy_is_hidden_until_it_replaces_everything():
+    world = World(notify_keyspace_events="KEA")
+    client, subscriber = world.connect(), world.connect()
+    client.pipeline("REDRAFT ONCE name SET old 1", "FT.CREATE i SCHEMA f TAG")
+    client("FUNCTION", "LOAD", LIBRARY.format("f"))
+    subscriber.pipeline("HELLO 3", "PSUBSCRIBE *", "CLIENT TRACKING ON BCAST")
+    recorded, before, info = record(world), state_of(world), client("INFO keyspace")
+    first, *rest = [each.records[0] for _, each in bulk.portions(b"0", b"l", List([b"1", b"2", b"3"]), None, 1, 999)]
+    portions = pack_calls(
+        [[b"REDRAFT", b"STORE", b"l", first, b"0"], *[[b"REDRAFT", b"EXTEND", b"l", each] for each in rest]]
+    )
+    for _ in range(2):
+        apply(world, staging=0)
+        assert state_of(world) == before
+        apply(world, role=Role.STANDBY, staging=16)
+        assert not apply(world, portions, "SELECT 15", "MSET a 1", "REDRAFT RECEIPT r 9000000000000 x")
+    assert (client("INFO keyspace"), subscriber.replies(), recorded) == (info, [], [])
+    assert not apply(world, INSTALL, "RPUSH l 4", staging=0)
+    assert recorded[0].needs & Needs.FULL_COPY
+    assert client.pipeline("LLEN l", "FT._LIST", "FUNCTION LIST") == [4, [], []]
+    world.restart()
+    assert contents_of(world).keys() == {(b"0", b"l"), (b"15", b"a"), (b"-", b"r")}
+
+
+@pytest.mark.parametrize("staging", [0, 16])
+def test_a_migration_keeps_expired_and_staged_data(staging):
+    fleet, keys = sharded_fleet(), [f"k{number}" for number in range(20)]
+    apply(fleet, role=Role.STANDBY, staging=staging)
+    for key in keys:
+        lines = f"HSET {key} f 1", f"HPEXPIREAT {key} 9000 FIELDS 1 f", f"PEXPIREAT {key} 9000"
+        assert not apply(fleet, *lines, f"REDRAFT RECEIPT {key} 9000000000000 x")
+    for line in ("REDRAFT SPLIT 1", "REDRAFT MERGE 2 3"):
+        assert not isinstance(run(fleet, line)[0], Exception)
+        finish_moves(fleet)
+    assert not apply(fleet, INSTALL if staging else b"", staging=0)
+    assert not apply(fleet, *[line for key in keys for line in (f"PERSIST {key}", f"HPERSIST {key} FIELDS 1 f")])
+    assert run(fleet, *[f"HGET {key} f" for key in keys]) == [b"1"] * len(keys)
+    assert len(contents_of(fleet[2])) == 2 * len(keys)
+
+
+@pytest.mark.parametrize("lacks", ["memory", "disk"])
+def test_a_full_standby_stops_without_evicting_and_can_be_promoted(lacks):
+    client = (world := standby(maxmemory_policy="allkeys-lru")).connect()
+    apply(world, "MSET a 1 b 2")
+    if lacks == "memory":
+        client("CONFIG SET maxmemory 1")
+    else:
+        world.node.shards[1].shard.admit_entry = lambda _: False
+    world.advance(500)
+    assert lacks in apply(world, "SET c 3")
+    assert client("DBSIZE") == 2
+    assert not apply(world, role=Role.PRIMARY)
+    world.advance(500)
+    assert client("DBSIZE") == (0 if lacks == "memory" else 2)
