@@ -10,22 +10,19 @@ from collections.abc import Callable
 from functools import partial
 
 import redraft.commands.all  # noqa: F401 - declares the commands in their order
-from redraft.commands import lists, sorted_set_pops, stream_effects
+from redraft.commands import lists, parse, sorted_set_pops, stream_effects
 from redraft.commands.command import Reply
 from redraft.commands.conditional_strings import parse_msetex
 from redraft.commands.context import Context
-from redraft.commands.effect_buffer import FIELD_TTLS, FULL_COPY, JSON, TRANSLATION, EffectBuffer
+from redraft.commands.effect_buffer import FIELD_TTLS, FULL_COPY, JSON, TRANSLATION, EffectBuffer, record_value
 from redraft.commands.hash_arguments import MAX_DEADLINE_MS, parse_access, parse_expire
 from redraft.commands.postponed_deadlines import IMPORTED
-from redraft.commands.store_record import STORE
-from redraft.values import codec
 from redraft.values.expiring_hash import ExpiringHash
 from redraft.values.hash import Hash
 from redraft.values.hash_view import HashView
 
 Rewrite = Callable[[Context, list[bytes], Reply], None]
 """Records a call that has succeeded. If the command has keys, it is called only after a change of the database."""
-_NEEDS_BY_TAG = {codec.TAG_EXPIRING_HASH: FIELD_TTLS, codec.TAG_JSON: JSON}
 
 
 class Rule(enum.Enum):
@@ -37,13 +34,6 @@ class Rule(enum.Enum):
     BY_HANDLER = enum.auto()
     """The handler calls `Context.add_effect`, or only removes what has expired."""
     NOTHING = enum.auto()
-
-
-def record_value(effects: EffectBuffer, database: int, key: bytes, record: bytes, *details: bytes) -> None:
-    """Record that a key was replaced, or deleted if the record is empty. `details` are those of REDRAFT STORE."""
-    effects.select(database).append((*STORE, key, record, *details) if record else (b"DEL", key))
-    if record:
-        effects.needs |= TRANSLATION | _NEEDS_BY_TAG.get(record[0] & codec.TYPE_MASK, 0)
 
 
 def _buffer(context: Context) -> EffectBuffer:
@@ -108,6 +98,16 @@ def _lmove(context: Context, argv: list[bytes], reply: Reply) -> None:
 def _lrem(context: Context, argv: list[bytes], reply: Reply) -> None:
     """Versions differ in the lowest count that they accept."""
     context.add_effect(b"LREM", argv[1], b"%d" % (-reply if argv[2].startswith(b"-") else reply), argv[3])
+
+
+def _zadd(context: Context, argv: list[bytes], reply: Reply) -> None:
+    """Valkey does not accept hexadecimal scores."""
+    if len(argv) > 4 or not argv[2].isdigit():
+        argv = argv.copy()
+        for at in range(len(argv) - 2, 1, -2):
+            if argv[at].lower().find(b"0x") >= 0:
+                argv[at] = b"%r" % parse.floating(argv[at])
+    context.add_effect(*argv)
 
 
 def _smove(context: Context, argv: list[bytes], reply: Reply) -> None:
@@ -215,13 +215,13 @@ def _internal(names: str) -> str:
 _RULES: dict[str, Rule | Rewrite] = {
     "append setrange setbit bitfield incr decr incrby decrby pfadd pfcount persist move": Rule.VERBATIM,
     "lpush rpush lpushx rpushx linsert lpop rpop ltrim lset sadd srem hset hmset hsetnx hdel hincrby": Rule.VERBATIM,
-    "zadd zincrby zrem zpopmin zpopmax xdel xack xsetid": Rule.VERBATIM,
+    "zrem zpopmin zpopmax xdel xack": Rule.VERBATIM,
     "copy restore restore-asking sort bitop pfmerge pfdebug sinterstore sunionstore sdiffstore": Rule.FINAL_STATE,
     "zunionstore zinterstore zdiffstore zrangestore geosearchstore georadius georadiusbymember": Rule.FINAL_STATE,
     _internal("evict index alias drop-index"): Rule.FINAL_STATE,
     "geoadd zremrangebyrank zremrangebyscore zremrangebylex": Rule.BY_HANDLER,
     "xadd xtrim xdelex xackdel xreadgroup xclaim xautoclaim xnack": Rule.BY_HANDLER,
-    "xgroup|create xgroup|setid xgroup|createconsumer": Rule.BY_HANDLER,
+    "xsetid xgroup|create xgroup|setid xgroup|createconsumer": Rule.BY_HANDLER,
     _internal("reap reap-from reap-unlocked apply"): Rule.BY_HANDLER,
     _internal("databases thresholds script pin-script forget prepare commit abort"): Rule.NOTHING,
     _internal("waiter unblock wait-share wait-add wait-remove wait-retry"): Rule.NOTHING,
@@ -242,6 +242,7 @@ _RULES: dict[str, Rule | Rewrite] = {
     "zmpop": partial(_zmpop, 1),
     "bzmpop": partial(_zmpop, 2),
     "lmove blmove rpoplpush brpoplpush": _lmove,
+    "zadd zincrby": _zadd,
     "lrem": _lrem,
     "smove": _smove,
     "spop": _spop,

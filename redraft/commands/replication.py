@@ -100,7 +100,7 @@ def apply(context: Context, argv: list[bytes]) -> Status:
     assert context.apply_effects is not None
     new, failure = decode_state(argv[3]), context.apply_effects(argv[4]) if argv[4] else ""
     for staging in filter(None, (old.staging, new.staging)) if new.staging != old.staging else ():
-        for number in [each for each in keyspace.databases if each >= staging]:
+        for number in [each for each, database in keyspace.databases.items() if each >= staging and database.size]:
             keyspace.flush_database(number)
     context.select(selected)
     if old.role is Role.PRIMARY and new.role is not Role.PRIMARY:

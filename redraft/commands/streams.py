@@ -9,7 +9,7 @@ from typing import Any
 
 from redraft.commands import errors, parse, stream_effects
 from redraft.commands.context import Context
-from redraft.commands.effect_buffer import TRANSLATION
+from redraft.commands.effect_buffer import TRANSLATION, record_value
 from redraft.commands.events import for_written_keys
 from redraft.commands.grammar import Grammar, Option, bounded
 from redraft.commands.key_finders import StreamsFinder
@@ -176,11 +176,15 @@ def xsetid(context: Context, argv: list[bytes]) -> Any:
             raise CommandError("ERR The entries_added specified in XSETID is smaller than the target stream length")
     stream = mutable_stream(context, argv[1])
     context.db.changes += 1
-    stream.last_id = last_id
+    stream.last_id, is_below_deleted = last_id, last_id < stream.max_deleted_id
     if entries_added is not None:
         stream.entries_added = entries_added
     if max_deleted_id:
         stream.max_deleted_id = max_deleted_id
+    if context.effects is not None and is_below_deleted:  # newer versions of Redis refuse this call
+        record_value(context.effects, context.database, argv[1], context.db.record(argv[1]), b"0", b"txsetid")
+    elif context.effects is not None:
+        context.add_effect(*argv)
     return OK
 
 

@@ -9,8 +9,8 @@ from functools import partial
 from redraft.commands import errors
 from redraft.commands.command import Command, Handler, Kind, Reply, RunHandler
 from redraft.commands.context import Context
-from redraft.commands.effect_buffer import FULL_COPY, Call, EffectBuffer
-from redraft.commands.effect_rules import RULES, Rewrite, Rule, record_value
+from redraft.commands.effect_buffer import FULL_COPY, Call, EffectBuffer, record_value
+from redraft.commands.effect_rules import RULES, Rewrite, Rule
 from redraft.commands.replication import is_fenced
 from redraft.errors import CommandError
 from redraft.keyspace.bulk import estimated_bytes

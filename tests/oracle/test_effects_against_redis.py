@@ -46,7 +46,8 @@ def test_effects_give_the_same_contents(redis8, valkey9, family, seed, monkeypat
                     assert not isinstance(reply := server(*argv), ReplyError), (rdb_format.name, argv, reply)
                 for number in {number for number, _ in contents} | {b"0"}:
                     server("SELECT", number)
-                    assert {*server("KEYS", "*")} == (keys := {key for own, key in contents if own == number}), step
+                    keys = {key for own, key in contents if own == number}
+                    assert {*server("KEYS", "*")} == keys, step
                     for key in [key for key in keys if (number, key) not in known]:
                         content, deadline_ms = contents[number, key]
                         assert essence(payload.load(server("DUMP", key)), rdb_format) == essence(content, rdb_format), (

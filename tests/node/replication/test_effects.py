@@ -156,11 +156,11 @@ def test_effects_reach_subscribers_caches_readers_indexes_and_the_change_feed():
 
 
 def test_the_cold_values_of_effects_are_predicted_and_read():
-    world = standby(World, value_cache_size=1)
+    world = standby(World)
     apply(world, "SELECT 2", f"SET a {'x' * 5000}")
     world.connect().ask("BGSAVE")
     world.finish()
-    world.restart()
+    world.node.shards[0].shard.reload(world.image.load(cache_bytes=0)[0])
     call = apply_call(0, INITIAL, effects := pack_calls([[b"SELECT", b"2"], [b"APPEND", b"a", b"y"]]))
     assert len(next(cold_keys.of_calls(world.node.shards[0].shard.keyspace, world.node.table, [call], 0))) == 1
     assert not apply(world, effects)

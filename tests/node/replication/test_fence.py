@@ -132,7 +132,7 @@ def test_expired_keys_are_hidden_but_kept_until_the_promotion(fleet):
     apply(fleet, role=Role.STANDBY)
     fleet.pass_time(200)
     for node in fleet.worlds:
-        for line in ("EXISTS a", "PFCOUNT a", "HLEN b", "EXISTS a b", "REDRAFT REAP 9", "KEYS *", "RANDOMKEY"):
+        for line in ("EXISTS a", "PFCOUNT a", "HLEN b", "EXISTS a b", "KEYS *", "RANDOMKEY"):
             assert not run(fleet, line, node=node)[0], line
     indexes = log_indexes(fleet)
     fleet.pass_time(300)

@@ -571,6 +571,8 @@ class MigrationTask:
     def _clock_offset_ms(self) -> int:
         """Return the offset to add to expiry times on the destination. It is 0 unless the clocks provably differ; a
         slow reply is no evidence of that."""
+        if self._shard_ctx.shard.executor.fence is not None:  # they are those of another cluster
+            return 0
         low, high = self._ahead_ms
         offset_ms = min(max(0, low), high)
         return offset_ms if abs(offset_ms) > CLOCK_TOLERANCE_MS else 0
@@ -583,7 +585,7 @@ class MigrationTask:
             raise OperationFailedError
 
     def _chunks(self, keys: Iterable[tuple[bytes, bytes]]) -> Iterator[list[bytes]]:
-        now_ms = self._shard_ctx.shard.applied.time_ms
+        now_ms = self._expiry_ms()
         return record_chunks(self._keyspace, keys, self._changed, self._paged, now_ms, is_quiet=self._throttle.is_quiet)
 
     def _take_changes(self) -> list[tuple[bytes, bytes]]:
@@ -592,9 +594,13 @@ class MigrationTask:
         self._usage.invalidate(changed)
         return changed
 
+    def _expiry_ms(self) -> int:
+        """The time by which keys have expired for good. A standby's source may yet extend any deadline."""
+        return self._shard_ctx.shard.applied.time_ms if self._shard_ctx.shard.executor.fence is None else 0
+
     def _expired_keys(self) -> Iterator[tuple[bytes, bytes]]:
         """Yield keys that are expired, or have expired fields, at the seal; the destination may consider them live."""
-        now_ms = self._shard_ctx.shard.applied.time_ms
+        now_ms = self._expiry_ms()
         for number, database in self._keyspace.databases.items():
             for key in (*database.expiry_index.due(now_ms), *database.field_deadlines.firsts.index.due(now_ms)):
                 if key_slot(key) in self._slots:
