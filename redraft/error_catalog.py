@@ -46,7 +46,8 @@ PREFIXES = {
     "NOAUTH": Explanation("The connection is not authenticated.", "Send AUTH."),
     "NOGROUP": Explanation("The stream or consumer group does not exist.", "Create it."),
     "NOMASTERLINK": Explanation(
-        "A Redis replica tried to follow this node.", "Use `redraft export` or `redraft changes`."
+        "A Redis replica cannot follow now: it lacks a type, or the cluster lacks a quorum or feature level 35.",
+        "Remove the cause that the text names. The replica retries by itself.",
     ),
     "NOPERM": Explanation("The user lacks a permission.", "See ACL LOG."),
     "NOPROTO": Explanation("HELLO named an unknown protocol.", "Use 2 or 3."),

@@ -78,7 +78,7 @@ class _CommandCheck:
             for at, channel in enumerate(argv[needs.channels], 1):
                 if not selector.allows_channel(channel, is_pattern=needs.takes_patterns):
                     return Violation(Reason.CHANNEL, at, channel)
-        if needs.reads_all_keys and not selector.reads_all_keys:
+        if needs.reads_all_keys and not (selector.reads_all_keys or needs.granting_rule in selector.commands):
             return Violation(Reason.ALL_KEYS, 0, b"*")
         if needs.sorts and not selector.reads_all_keys and (option := sort_lookup_option(argv)):
             return Violation(Reason.SORT_OPTION, 0, option)

@@ -18,6 +18,8 @@ READS_ALL_KEYS = frozenset(
     {"sync", "psync", "redraft|export", "redraft|changes", "redraft|entries", "redraft|image", "redraft|image-read"}
 )
 """Commands that return stored values without naming their keys."""
+GRANTED_BY_NAME = {"sync": b"+sync", "psync": b"+psync"}
+"""Those for which a rule suffices, since Redis's replication users have no key patterns. A category does not."""
 WRAPPED_CALL_AT = {"redraft|once": 3}
 """Commands that execute another call, and its position. That call's requirements replace those of the keys."""
 _CHANNELS = {
@@ -51,6 +53,7 @@ class Requirements:
         """The arguments that are channels, or patterns if `takes_patterns`."""
         self.takes_patterns = command.name == "psubscribe"
         self.reads_all_keys = command.name in READS_ALL_KEYS
+        self.granting_rule = GRANTED_BY_NAME.get(command.name)
         self.sorts = command.name in ("sort", "sort_ro")
         self.needs_only_keys = not (self.wrapped_at or self.channels or self.reads_all_keys or self.sorts)
         self.key_span: slice | None = None

@@ -63,7 +63,7 @@ USAGES = {
     "SLOT-BYTES": "<first-slot> <last-slot>",
     "SLOT-KEYS": "<first-slot> <last-slot>",
     "SPLIT": "<shard-id> [AT <slot>|INTO <parts>] [AGAIN] [AFTER <move>]",
-    "STANDBY": "FOLLOW <addresses> [DISCARD] | SWITCHOVER <addresses> [TIMEOUT <ms>] | PROMOTE | FENCE",
+    "STANDBY": "FOLLOW <addresses> [DISCARD] | SWITCHOVER <addresses> [TIMEOUT <ms>] | PROMOTE | FENCE | DRAIN <ms>",
     "STATUS": "",
     "TABLE": "[<version>]",
     "THRESHOLDS": "<hash-entries> <hash-value> <intset-entries> <zset-entries> <zset-value>",

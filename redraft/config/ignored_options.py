@@ -138,7 +138,6 @@ IGNORED_OPTIONS = (
         _row("repl-diskless-load", Enum(("disabled", "on-empty-db", "swapdb", "flushdb", "flush-before-load")),
              "disabled"),
         _row("repl-ping-replica-period", Int(1), "10", "repl-ping-slave-period"),
-        _row("repl-timeout", Int(1), "60"),
         _row("repl-disable-tcp-nodelay", _YES_NO, "no"),
         _row("repl-backlog-size", _SIZE, "1mb"),
         _row("repl-backlog-ttl", _LONG, "3600"),

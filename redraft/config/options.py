@@ -409,6 +409,15 @@ _EFFECTIVE = (
     _row(RAFT, "min-replicas-max-lag", Int(), "10",
          "Seconds a follower may be silent or make no progress and still count for min-replicas-to-write. 0 disables "
          "that check.", alias="min-slaves-max-lag"),
+    _row(RAFT, "repl-format", Enum(("auto", "redis-7.0", "redis-7.2", "redis-7.4", "redis-8.6", "redis-8.8")), "auto",
+         "Format for Redis replicas and tools that use PSYNC; all of them must support it. auto: redis-7.4 for Redis "
+         "8, redis-7.0 for older releases, and for tools the oldest that holds the data. Valkey states its version."),
+    _row(RAFT, "repl-json", Bool(), "no",
+         "Whether all Redis and Valkey replicas have a JSON module. Otherwise they are refused while the data has "
+         "JSON documents."),
+    _row(RAFT, "repl-timeout", Int(1), "60",
+         "Seconds after which the link to a Redis replica is closed if the replica is silent, or if this node cannot "
+         "reach the leaders of all shards."),
     _row(RAFT, "read-consistency", Enum(("linearizable", "stale")), "linearizable",
          "Consistency level of reads. linearizable: a read on any node sees every write acknowledged before it "
          "began. stale: any replica answers immediately from local data, though a connection still sees its own "

@@ -124,6 +124,9 @@ class Settings:
     disk_reserve: int
     min_replicas_to_write: int
     min_replicas_max_lag: int
+    repl_format: str
+    repl_json: bool
+    repl_timeout: int
     latency_monitor_threshold: int
     latency_tracking: bool
     latency_tracking_info_percentiles: tuple[float, ...]

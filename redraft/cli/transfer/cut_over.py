@@ -32,6 +32,11 @@ class WritePause:
 
     def check(self) -> None:
         """Verify, before any data is copied, that writes can be paused."""
+        if self._source.is_redraft():
+            raise CutOverError(
+                "the source is a redraft cluster; use redraft standby, or import without --cut-over, run REDRAFT "
+                "STANDBY FENCE there, and press Ctrl-C"
+            )
         self._master_info()
         self._pause(0)
 

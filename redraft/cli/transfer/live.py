@@ -37,7 +37,7 @@ from redraft.cli.transfer.target_database import FieldDeadlines, TargetDatabase
 from redraft.cli.transfer.target_features import Features, target_features
 from redraft.commands.postponed_deadlines import FAR_MS
 from redraft.common.plural import counted
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, UserError
 from redraft.rdb.formats import Feature
 from redraft.resp.quoting import quoted
 
@@ -106,6 +106,8 @@ class LiveImport:
         load_shards, shards = Shards(self._connector), resume_offset.replay_shards(self._connector, name)
         evictions = EvictionWatch(load_shards)
         done = resume_offset.find(shards, name)
+        if len({each.offset for each in done}) > 1 and self._source.is_redraft():  # its later offsets would differ
+            raise UserError("this target cannot resume an import from redraft: empty it and start over", EXIT_REFUSED)
 
         def track(database: int, keys: dict[bytes, int], fields: FieldDeadlines) -> None:
             applier.track_deadlines(database, keys, fields)
@@ -251,7 +253,7 @@ class LiveImport:
                     return self._cut_over(state, pause)
                 state.deadlines.restore(self._connector, applier.databases, replay.tick)
                 replay.run_until(lambda: self._is_stop_requested)
-                replay.run_to(self._source.offset())
+                replay.run_to(self._source.offset(self._link))
         except UserError as error:
             with suppress(UserError):  # the first error is the one to report
                 state.deadlines.restore(self._connector, applier.databases)
@@ -282,7 +284,7 @@ class LiveImport:
             fields_expired and watch.earliest_ms < FAR_MS
         )
         if watch.has_unknown_expiries or fields_expired:
-            state.replay.run_to(self._source.offset())
+            state.replay.run_to(self._source.offset(self._link))
             watch.has_unknown_expiries = watch.fields.has_unknown_expiries = False
 
     def _catch_up(self, state: _Replication) -> None:

@@ -128,7 +128,7 @@ class ReplicaLink(Thread):
             self._socket.close()
         node = self._connect()
         try:
-            node("REPLCONF", "capa", "eof", "capa", "psync2")
+            node("REPLCONF", "capa", "eof", "capa", "psync2", "capa", "redraft")
         except RefusedError as error:
             raise UserError(f"the source refuses replication: {error}; see --scan", exit_code=EXIT_REFUSED) from error
         with suppress(RefusedError):  # Valkey 9 omits no data for a replica of its version; others reject this

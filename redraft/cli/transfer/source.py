@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from redraft.cli.common.client import Credentials, NodeClient, RefusedError, Tls
+from redraft.cli.transfer.replica_link import ReplicaLink
 from redraft.common.addresses import REDACTED
 from redraft.errors import EXIT_REFUSED, UserError
 
@@ -82,6 +83,19 @@ class Source:
                 counts[int(name[2:])] = KeyCount(int(fields["keys"]), int(fields["expires"]), timed_hashes)
         return counts
 
-    def offset(self) -> int:
-        """The current replication offset."""
-        return int(self.info("replication")["master_repl_offset"])
+    def is_redraft(self) -> bool:
+        """Whether it is a redraft node."""
+        return "redraft_version" in self.info("server")
+
+    def offset(self, link: ReplicaLink) -> int:
+        """An offset in a link's stream that follows all writes so far."""
+        if not self.is_redraft():
+            return int(self.info("replication")["master_repl_offset"])
+        while link.error is None:
+            with self.connect() as node:
+                try:
+                    return int(node("PSYNC", link.id.decode(), "DRAIN"))
+                except RefusedError as error:
+                    if "TRYAGAIN" not in str(error):
+                        raise
+        raise link.error

@@ -17,7 +17,7 @@ from redraft.node.users.node_logins import NODE_USER
 from redraft.raft.errors import CompactedError
 
 _MEMBERS_ONLY = frozenset(
-    ("save", "bgsave", "bgrewriteaof", "sync", "psync", "failover", "cluster|failover", "cluster|migration",
+    ("save", "bgsave", "bgrewriteaof", "failover", "cluster|failover", "cluster|migration",
      "debug|reload", "debug|loadaof", "debug|digest", "cluster|countkeysinslot", "cluster|getkeysinslot",
      "cluster|slot-stats")
 )  # fmt: skip

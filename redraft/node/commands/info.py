@@ -296,7 +296,7 @@ def _stats(node: Node) -> Lines:
         "instantaneous_input_repl_kbps": "0.00",
         "instantaneous_output_repl_kbps": "0.00",
         "rejected_connections": counts.connections_rejected,
-        **_zeros("sync_full sync_partial_ok sync_partial_err"),
+        **_zeros("sync_full sync_partial_ok sync_partial_err") | node.replication.replicas.counts,
         "expired_keys": sum(shard_ctx.shard.keyspace.statistics()["expired"] for shard_ctx in node.shards),
         "expired_subkeys": sum(shard_ctx.shard.keyspace.expired_fields() for shard_ctx in node.shards),
         "expired_stale_perc": "0.00",

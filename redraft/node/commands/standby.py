@@ -54,6 +54,11 @@ def standby(context: SessionContext, argv: list[bytes]) -> Any:
             return run(requests.switch_over(_addresses(argv[3]), timeout_ms))
         case [b"PROMOTE"]:
             return run(requests.promote())
+        case [b"DRAIN", word]:
+            timeout_ms = parse.integer_in(
+                word, 1, MAX_TIMEOUT_MS, f"ERR timeout must be between 1 and {MAX_TIMEOUT_MS}"
+            )
+            return run(service.drain.addresses(timeout_ms), ends_with_session=True)
         case [b"FENCE"]:
             return run(requests.fence())
     raise CommandError(SYNTAX)

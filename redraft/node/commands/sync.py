@@ -1,8 +1,7 @@
-"""SYNC, PSYNC, REPLCONF and REDRAFT EXPORT: send an RDB snapshot to a client (Redis: replication.c).
+"""SYNC, PSYNC, REPLCONF and REDRAFT EXPORT (Redis: replication.c).
 
-`redis-cli --rdb` uses SYNC and other tools use PSYNC; both disconnect after the snapshot. No replication stream
-follows, so a real Redis replica is rejected: it would serve the snapshot as current data. Replicas are recognized by
-`REPLCONF capa psync2`, which tools do not send.
+A snapshot that the stream follows comes from `node.replication.psync`. One without it, as for `redis-cli --rdb`, comes
+from the local replicas, so it needs no quorum and starts no recording.
 """
 
 from __future__ import annotations
@@ -15,8 +14,10 @@ from redraft.commands.errors import SYNTAX
 from redraft.commands.table import command
 from redraft.error_codes import NO_REPLICAS
 from redraft.errors import CommandError
+from redraft.levels import OUTGOING_STREAM
 from redraft.node.commands.changes import parse_cut
 from redraft.node.node import Node, SessionContext
+from redraft.node.replication.psync.handshake import PSYNC2
 from redraft.node.sessions.blocked import Blocked, WaitKind
 from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.node.sessions.sync_request import RdbContents
@@ -28,65 +29,73 @@ from redraft.resp.reply import OK
 _MISSING_SHARDS = "ERR this node does not have all shards: use redraft export, which reads from all nodes"
 _NOT_LEADER = "ERR another node leads shard {shard}: send the command to the leader"
 POLL_NS, MAX_POLLS = 20_000_000, 50
-_OPTIONS = (b"capa", b"rdb-only", b"rdb-filter-only", b"listening-port", b"ip-address")
-REPLICA, NO_KEYS, NO_FUNCTIONS = "replica", "no-keys", "no-functions"
-"""Session flags set by REPLCONF: the client is a Redis replica, or wants keys or functions omitted."""
+DRAIN_MS = 20_000
 
 
 @command(
     "SYNC", 1, "admin noscript no_async_loading no_multi", group="server", since="1.0.0",
-    summary="Send all data as an RDB file", traits="after_replies in_place while_unconfirmed",
+    summary="Send all data as an RDB file, and then all writes", traits="after_replies in_place while_unconfirmed",
 )  # fmt: skip
 def sync(context: SessionContext, argv: list[bytes]) -> Any:
-    node, session = context.node, context.session
-    if REPLICA in session.flags:
-        raise CommandError(NO_REPLICAS)
-    if not all(shard_ctx.shard.raft.id in shard_ctx.shard.raft.conf.members() for shard_ctx in node.listed_shards()):
-        raise CommandError(_MISSING_SHARDS)
-    parts = RdbContents(keys=NO_KEYS not in session.flags, functions=NO_FUNCTIONS not in session.flags)
-    node.server.rdb_sender.begin(
-        session, [shard_ctx.shard.group for shard_ctx in node.listed_shards()], parts, is_file=True
-    )
-    node.registry.block(session, Blocked(WaitKind.COPY))
-    return NO_REPLY
+    return _synchronize(context.node, context.session, None)
 
 
 @command(
     "PSYNC", -3, "admin noscript no_async_loading no_multi", group="server", since="2.8.0",
-    summary="Like SYNC, preceded by a FULLRESYNC line", traits="after_replies in_place while_unconfirmed",
+    summary="Like SYNC, or continue at an offset", traits="after_replies in_place while_unconfirmed",
     syntax="replicationid offset",
 )  # fmt: skip
 def psync(context: SessionContext, argv: list[bytes]) -> Any:
-    reply = sync(context, argv)
-    node = context.node
-    context.session.out.append(b"+FULLRESYNC %s %d\r\n" % (node.run_id.encode(), replication.offset(node)))
-    return reply
+    if argv[2].upper() == b"DRAIN":  # for `redraft import`, since INFO cannot have each link's offset
+        service = context.node.replication
+        return service.reply_with(context.session, service.drain.offset(argv[1], DRAIN_MS), ends_with_session=True)
+    return _synchronize(context.node, context.session, (argv[1], parse.integer(argv[2]) - 1))
+
+
+def _synchronize(node: Node, session: Session, since: tuple[bytes, int] | None) -> Any:
+    replicas, send_local = node.replication.replicas, partial(_send_local, node, session, is_psync=since is not None)
+    if session in replicas.links:
+        return NO_REPLY
+    if (handshake := replicas.handshake(session)).is_rdb_only:
+        send_local()
+    elif node.table.level >= OUTGOING_STREAM:
+        replicas.begin(session, since, send_local)
+    elif PSYNC2 in handshake.capabilities:
+        raise CommandError(NO_REPLICAS)
+    else:
+        send_local()
+    return NO_REPLY
+
+
+def _send_local(node: Node, session: Session, *, is_psync: bool) -> None:
+    """Send a snapshot, and disconnect a client that expects a stream. Raises CommandError."""
+    handshake, shards = node.replication.replicas.handshake(session), [each.shard for each in node.listed_shards()]
+    if not all(shard.raft.id in shard.raft.conf.members() for shard in shards):
+        raise CommandError(_MISSING_SHARDS)
+    node.server.rdb_sender.begin(session, [shard.group for shard in shards], handshake.parts, is_file=True)
+    node.registry.block(session, Blocked(WaitKind.COPY))
+    if is_psync:
+        session.out.append(b"+FULLRESYNC %s %d\r\n" % (node.run_id.encode(), replication.offset(node)))
+        node.registry.outgoing[session] = None
+    if not handshake.is_rdb_only:
+        session.close_when_answered()
 
 
 @command(
     "REPLCONF", -1, "admin noscript loading stale allow_busy", group="server", since="3.0.0",
-    summary="Declare client capabilities and filters before SYNC", traits="in_place while_unconfirmed",
+    summary="Declare a replica's capabilities, or acknowledge its offset", traits="in_place while_unconfirmed",
 )  # fmt: skip
 def replconf(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) % 2 == 0:
         raise CommandError(SYNTAX)
+    replicas, session = context.node.replication.replicas, context.session
+    if (link := replicas.links.get(session)) is not None:
+        if len(argv) > 1 and argv[1].lower() == b"ack":
+            link.acknowledge(parse.integer(argv[2]))
+        return OK  # its replies are off
     for name, value in zip(argv[1::2], argv[2::2], strict=True):
-        if name.lower() not in _OPTIONS:
-            raise CommandError(f"ERR Unrecognized REPLCONF option: {name.decode('latin-1')}")
-        if (name.lower(), value.lower()) == (b"capa", b"psync2"):
-            context.session.flags.add(REPLICA)
-        if name.lower() == b"rdb-filter-only":
-            _apply_rdb_filter(context.session, value)
+        replicas.handshake(session).announce(name, value)
     return OK
-
-
-def _apply_rdb_filter(session: Session, wanted: bytes) -> None:
-    """Apply `rdb-filter-only`: include only functions, or nothing if `wanted` is empty. Raises CommandError."""
-    session.flags |= {NO_KEYS, NO_FUNCTIONS}
-    for word in wanted.split():
-        if word.lower() != b"functions":
-            raise CommandError(f"ERR Unsupported rdb-filter-only option: {word.decode('latin-1')}")
-        session.flags.discard(NO_FUNCTIONS)
 
 
 @command(

@@ -9,6 +9,8 @@ from typing import Any
 from redraft.keyspace.replication import Role
 from redraft.node.admission.read_only import refuse_writes
 from redraft.node.replication.coroutines import Task
+from redraft.node.replication.psync.drain import Drain
+from redraft.node.replication.psync.replicas import Replicas
 from redraft.node.replication.register import Register
 from redraft.node.replication.standby.driver import Driver
 from redraft.node.replication.standby.requests import RoleRequests
@@ -37,6 +39,8 @@ class ReplicationService:
         self.register = Register(node, transactions, self.status)
         self.source = StreamSource(node, self.register, self.status)
         self.copies = FullCopies(node, self.register, self.source)
+        self.replicas = Replicas(node, self.source, self.copies)
+        self.drain = Drain(node, self.register, self.replicas)
         self.standbys = Standbys(node, self.register, self.source, self.copies, copier)
         self.driver = Driver(node, self.register, copier, self.status)
         self.requests = RoleRequests(node, self.register, self.driver)

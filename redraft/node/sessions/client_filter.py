@@ -12,6 +12,7 @@ from redraft.errors import CommandError
 from redraft.node.base.user_directory import UserDirectory
 from redraft.node.sessions.client_info import flag_letters
 from redraft.node.sessions.session import Session
+from redraft.node.sessions.sync_request import REPLICA
 
 CAN_REDIRECT = "capa-redirect"
 """The member of `Session.flags` that CLIENT CAPA REDIRECT sets."""
@@ -21,7 +22,9 @@ _LETTERS = {b"flags": b"OSMPxbtRBdcuAUreTIiEN", b"capa": b"r"}
 """The valid letters of the filters that require each given letter."""
 _ATTRIBUTES: dict[bytes, Callable[[Session], bytes]] = {
     b"id": lambda session: b"%d" % session.id,
-    b"type": lambda session: b"normal" if session.subscriptions is None else b"pubsub",  # peers are not clients
+    b"type": lambda session: (
+        b"replica" if REPLICA in session.flags else b"normal" if session.subscriptions is None else b"pubsub"
+    ),
     b"addr": lambda session: session.address.encode(),
     b"laddr": lambda session: session.details.local_address.encode(),
     b"ip": lambda session: session.host.strip("[]").encode(),
@@ -126,7 +129,7 @@ def _validated(option: bytes, value: bytes, users: UserDirectory, databases: int
     if name == b"type":
         if value.lower() not in _TYPES:
             raise CommandError(f"ERR Unknown client type '{errors.printable(value)}'")
-        return value.lower()
+        return value.lower().replace(b"slave", b"replica")
     if name == b"id":
         _positive_id(value)
     elif name == b"user" and users.get(value) is None:

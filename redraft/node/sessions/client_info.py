@@ -8,6 +8,7 @@ from redraft.node.base.state import NodeState, ShardState
 from redraft.node.sessions.census import HTTP_CLIENT_ADDRESS
 from redraft.node.sessions.session import Session
 from redraft.node.sessions.subscriptions import NAMED, PATTERN, SHARD, Subscriptions
+from redraft.node.sessions.sync_request import REPLICA
 from redraft.shard.entry import pack
 
 SESSION_BYTES = 3700
@@ -26,6 +27,7 @@ def flag_letters(session: Session) -> str:
         letter
         for letter, holds in (
             ("O", session.monitor),
+            ("S", REPLICA in session.flags),
             ("P", session.subscriptions is not None),
             ("x", session.multi is not None),
             ("b", session.is_waiting()),

@@ -1,4 +1,4 @@
-"""The interface for sending a node's data in RDB format, for SYNC and `redraft export`.
+"""The interface for sending a node's data in RDB format, for `redis-cli --rdb` and `redraft export`.
 
 The node only parses the commands. The server takes a checkpoint of a shard's image, which reflects one log index, and
 streams it while the node keeps serving.
@@ -28,6 +28,8 @@ class RdbContents(NamedTuple):
 
 EVERYTHING = RdbContents()
 
+REPLICA = "replica"
+"""The member of `Session.flags` of a connection that gets the replication stream."""
 NEEDS_FORMAT = "the data needs a current redraft export and the format "
 CUT_MISSED = "has no checkpoint at the cut, because its replicas changed or lag: retry"
 MAX_CUT_ATTEMPTS = 5

@@ -13,6 +13,7 @@ from itertools import takewhile
 from redraft.node.node import Node
 from redraft.node.sentinel.link import SentinelLink
 from redraft.node.sessions.session import Session
+from redraft.node.sessions.sync_request import REPLICA
 from redraft.server.net.connection import Connection
 
 
@@ -62,5 +63,5 @@ class IdleClients:
 
 def _is_exempt(session: Session) -> bool:
     is_peer = session.link is not None and not isinstance(session.link, SentinelLink)
-    is_waiting = session.blocked is not None or session.has_pending_replies()
+    is_waiting = session.blocked is not None or session.has_pending_replies() or REPLICA in session.flags
     return is_peer or is_waiting or session.monitor or session.subscriptions is not None or session.transport is None

@@ -14,6 +14,7 @@ from itertools import islice
 from redraft.node.gateway.links import DuplexLink
 from redraft.node.node import Node
 from redraft.node.sessions.session import Session
+from redraft.node.sessions.sync_request import REPLICA
 from redraft.resp.budget import GUARANTEED_BYTES
 from redraft.server.net.backpressure import Backpressure
 from redraft.server.net.connection import RETRY_ERRNOS, Connection
@@ -180,6 +181,8 @@ class Writer:
             return  # it carries the traffic of many clients, and only the total limit applies
         limits = self._node.settings.client_output_buffer_limit
         hard, soft, soft_seconds = limits.normal if connection.session.subscriptions is None else limits.pubsub
+        if REPLICA in connection.session.flags:
+            hard, soft, soft_seconds = limits.replica
         size = connection.unsent_bytes
         if not connection.session.authenticated:
             hard = UNAUTHENTICATED_UNSENT_BYTES

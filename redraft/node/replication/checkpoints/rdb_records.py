@@ -29,24 +29,21 @@ class Requirements(msgspec.Struct, frozen=True, array_like=True):
 
     features: frozenset[Feature] = frozenset()
     json: bool = False
-    databases: int = 0
 
     def __or__(self, other: Requirements) -> Requirements:
-        databases = max(self.databases, other.databases)
-        return Requirements(self.features | other.features, self.json or other.json, databases)
+        return Requirements(self.features | other.features, self.json or other.json)
 
 
 def requirements_of(checkpoints: Iterable[Checkpoint], now_ms: int) -> Requirements:
     """Those of the checkpoints' keys."""
-    features, tags, numbers = set[Feature](), set[int](), {-1}
+    features, tags = set[Feature](), set[int]()
     for checkpoint in checkpoints:
         with checkpoint.open() as contents:
-            for number, _, record in (scan := Scan(contents)).records():
-                numbers.add(number)
+            for _, _, record in (scan := Scan(contents)).records():
                 tags.add(tag := record[0] & codec.TYPE_MASK if record else codec.TAG_STRING)
                 if tag in _TAGS_WITH_FEATURES:
                     features |= features_in(scan.decode(record)[0], now_ms)
-    return Requirements(frozenset(features), codec.TAG_JSON in tags, max(numbers) + 1)
+    return Requirements(frozenset(features), codec.TAG_JSON in tags)
 
 
 def chunks(checkpoint: Checkpoint, parts: RdbContents, rdb_format: Format, now_ms: int) -> Generator[bytes, None, None]:

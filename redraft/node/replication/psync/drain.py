@@ -1,0 +1,93 @@
+"""Finds the followers, at all nodes, that have acknowledged every write before a cut. No clock is involved."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+import msgspec
+
+from redraft.errors import CommandError
+from redraft.ids import NodeId
+from redraft.keyspace.replication import NEW_SHARD, WITHOUT_SLOTS, Position
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
+from redraft.node.replication.coroutines import Future, Task, sleep
+from redraft.node.replication.psync.link import decode_position
+from redraft.node.replication.psync.replicas import Replicas
+from redraft.node.replication.register import Register
+from redraft.node.transport.queries import TIMEOUT_MS, QueryKind
+
+POLL_MS = 50
+NOT_DRAINED = "TRYAGAIN no replica has acknowledged all writes"
+
+
+class Acknowledged(msgspec.Struct, frozen=True, array_like=True):
+    """How far a follower is."""
+
+    address: str
+    offset: int
+    position: Position | None
+
+
+_Found = dict[bytes, Acknowledged]
+"""By replication id."""
+ACKNOWLEDGED = QueryKind("psync.acknowledged", bool, _Found)
+"""The question says whether to include the gateways, which have no links to each other."""
+
+
+def has_passed(position: Position, cut: Position) -> bool:
+    """Whether a position is known to be at or after a cut. An epoch cannot be compared with a log index."""
+    pairs = [(position.points.get(shard, NEW_SHARD), wanted) for shard, wanted in cut.points.items()]
+    return all(
+        (own.term == WITHOUT_SLOTS) == (wanted.term == WITHOUT_SLOTS) and own.log_index >= wanted.log_index
+        for own, wanted in pairs
+    )
+
+
+class Drain:
+    """Serves both sides."""
+
+    def __init__(self, node: NodeCore[ShardState], register: Register, replicas: Replicas) -> None:
+        self._node, self._register, self._replicas = node, register, replicas
+        node.network.queries.serve_later(
+            ACKNOWLEDGED, lambda _, relays, respond: Task(node, self._answer(relays, respond))
+        )
+
+    async def addresses(self, timeout_ms: int) -> list[bytes]:
+        """Wait for all followers, and list those that made it in time. Raises CommandError if none did."""
+        return sorted({each.address.encode() for each in await self._wait(timeout_ms, None)})
+
+    async def offset(self, replication_id: bytes, timeout_ms: int) -> int:
+        """Wait for one follower, and return its offset. Raises CommandError."""
+        return (await self._wait(timeout_ms, replication_id))[0].offset
+
+    async def _wait(self, timeout_ms: int, only: bytes | None) -> list[Acknowledged]:
+        node, cuts = self._node, list[Position]()
+        until_ms, layout = node.monotonic_ms() + timeout_ms, None
+        while True:
+            metadata = node.config.metadata
+            if layout != (layout := ([each.epoch for each in metadata.shards.values()], [*metadata.moves])):
+                cuts.append((await self._register.read()).position)  # a shard may have gained or lost all its slots
+            found = await self._ask([node.id, *metadata.nodes], relays=True)
+            wanted = [each for name, each in found.items() if only in (None, name)]
+            done = [each for each in wanted if each.position and any(has_passed(each.position, cut) for cut in cuts)]
+            is_late = node.monotonic_ms() >= until_ms
+            if done and (is_late or len(done) == len(wanted)):
+                return done
+            if is_late:
+                raise CommandError(NOT_DRAINED)
+            await sleep(node, POLL_MS)
+
+    async def _ask(self, nodes: Iterable[NodeId], *, relays: bool) -> _Found:
+        answers, timeout_ms = Future[dict[NodeId, _Found]](), TIMEOUT_MS if relays else TIMEOUT_MS // 2
+        self._node.network.queries.ask(ACKNOWLEDGED, relays, nodes, answers.set, timeout_ms=timeout_ms)
+        return {name: each for found in (await answers).values() for name, each in found.items()}
+
+    async def _answer(self, relays: bool, respond: Callable[[_Found], None]) -> None:
+        found = await self._ask(self._node.peers.gateways() if relays else (), relays=False)
+        for link in self._replicas.links.values():
+            if link.is_psync:
+                link.wants_acknowledgement, mark = True, link.acknowledged
+                progress = (mark.offset, decode_position(mark.position)) if mark else (0, None)
+                found[link.history.id if link.history else b""] = Acknowledged(link.address, *progress)
+        respond(found)

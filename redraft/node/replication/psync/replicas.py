@@ -1,0 +1,160 @@
+"""Answers SYNC and PSYNC: with the rest of a known history, with a full copy, or with the reason for neither."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Callable
+from contextlib import closing
+
+from msgspec import structs
+
+from redraft.errors import CommandError
+from redraft.keyspace.replication import encode
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
+from redraft.node.replication.checkpoints.rdb_records import Requirements
+from redraft.node.replication.coroutines import Task
+from redraft.node.replication.psync.handshake import PSYNC2, Handshake
+from redraft.node.replication.psync.histories import Histories, History, Mark
+from redraft.node.replication.psync.link import Link, ReplicaStatus, decode_position
+from redraft.node.replication.stream.full_copy import ClusterCheckpoint, FullCopies
+from redraft.node.replication.stream.source import StreamSource
+from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.session import NO_REPLY, ReplyMode, Session
+from redraft.node.sessions.sync_request import REPLICA
+from redraft.rdb.formats import Feature
+
+log = logging.getLogger("redraft.replication")
+
+ID_BYTES = 40
+REFUSAL_MS, REFUSAL_FACTOR = 10_000, 10
+"""A refused replica asks every second. The data is examined again only after this time, plus a multiple of how long
+that took."""
+
+
+class Replicas:
+    """The followers that are connected to this node. They count toward no quorum and no WAIT."""
+
+    def __init__(self, node: NodeCore[ShardState], source: StreamSource, copies: FullCopies) -> None:
+        self._node, self._source, self._copies = node, source, copies
+        self.histories = Histories(node)
+        self._handshakes: dict[Session, Handshake] = {}
+        self.links: dict[Session, Link] = {}
+        self._tasks: dict[Session, Task[None]] = {}
+        self._refused, self._refused_until_ms, self._survey_ms = Requirements(), 0, 0
+        self.counts: Counter[str] = Counter()
+        """By their names in INFO."""
+        node.stats.recorder.was_reset.subscribe(self.counts.clear)
+        self._is_subscribed = False
+
+    def statuses(self) -> list[ReplicaStatus]:
+        """In the order of their arrival."""
+        return [each.status() for each in self.links.values()]
+
+    def handshake(self, session: Session) -> Handshake:
+        """What a client has announced so far."""
+        if not self._is_subscribed:
+            self._is_subscribed = True
+            self._node.registry.session_closed.subscribe(self._forget)
+        return self._handshakes.setdefault(session, Handshake(session.host.strip("[]")))
+
+    def _forget(self, session: Session) -> None:
+        self._handshakes.pop(session, None)
+        if (link := self.links.pop(session, None)) is not None:
+            self._tasks.pop(session).cancel()
+            log.info("the link to replica %s is closed", link.address)
+
+    def begin(self, session: Session, since: tuple[bytes, int] | None, send_local: Callable[[], None]) -> None:
+        """Serve a session until it closes. `since` has PSYNC's id and the last offset received. Without a stream,
+        a tool gets its snapshot from `send_local`, which raises CommandError."""
+        link = Link(self._node, self.histories, session, self.handshake(session), is_psync=since is not None)
+        self.links[session] = link
+        task = self._tasks[session] = Task(self._node, self._serve(link, since, send_local))
+        task.on_done = lambda: self._on_ended(link, task.result)
+        self._node.registry.block(session, Blocked(WaitKind.COPY))
+
+    def _on_ended(self, link: Link, error: CommandError | None) -> None:
+        node, session = self._node, link.session
+        self._tasks.pop(session, None)
+        if self.links.pop(session, None) is None or error is None:
+            return
+        if link.refused != Requirements():
+            self._refused = link.refused
+            self._refused_until_ms = node.monotonic_ms() + REFUSAL_MS + REFUSAL_FACTOR * self._survey_ms
+        reason = error.text.partition(" ")[2]
+        if REPLICA in session.flags:
+            log.warning("closing the link to replica %s: %s", link.address, reason)
+            node.registry.kill(session)
+        else:
+            node.log_throttle.warning(log, session.host, "refused replica %s: %s", link.address, reason)
+            # After any other code, Redis discards its offset and tries SYNC.
+            node.registry.unblock(session, CommandError(f"NOMASTERLINK {reason}"))
+
+    async def _serve(self, link: Link, since: tuple[bytes, int] | None, send_local: Callable[[], None]) -> None:
+        try:
+            await link.with_newlines(self._source.ensure_recording())
+        except CommandError as error:
+            if PSYNC2 in link.handshake.capabilities:
+                raise
+            send_local()
+            log.warning("%s gets only a snapshot: %s", link.session.address, error.text)
+            return
+        if since is None or not await self._continues(link, *since):
+            with closing(self._copies.checkpoint()) as checkpoint:
+                history = await link.with_newlines(self._prepare(link, checkpoint))
+                self.counts.update(sync_full=1, sync_partial_err=int(since is not None and since[0] != b"?"))
+                log.info("sending replica %s a full copy in the format %s", link.address, history.rdb_format)
+                self._accept(link, b"+FULLRESYNC %s %d\r\n" % (history.id, history.first_offset))
+                await link.send_snapshot(history, checkpoint)
+        await link.stream()
+
+    def _accept(self, link: Link, reply: bytes) -> None:
+        if link.is_psync:
+            link.write(reply)
+        link.session.flags.add(REPLICA)
+        link.session.set_reply_mode(ReplyMode.OFF)
+        self._node.registry.unblock(link.session, NO_REPLY)
+
+    def _new_id(self) -> bytes:
+        return self._node.random.randbytes(ID_BYTES // 2).hex().encode()
+
+    async def _continues(self, link: Link, replication_id: bytes, offset: int) -> bool:
+        if len(replication_id) != ID_BYTES or offset < 0:
+            return False
+        if takes_new_id := PSYNC2 in link.handshake.capabilities:
+            found = await self.histories.maybe_next_mark(replication_id, offset)
+        else:
+            found = self.histories.maybe_last_mark(replication_id, offset)
+        if found is None or not link.fits(history := found.history):
+            return False
+        if takes_new_id:
+            history = structs.replace(history, id=self._new_id(), first_offset=offset, parent=history.id)
+            self.histories.extend(history, found.missed, found.mark)
+        for session in [session for session, each in self.links.items() if each.history == history]:
+            self._tasks[session].cancel("ERR it has connected again")
+        try:
+            link.attach(history, await self._source.open(decode_position(found.mark.position)), found.mark)
+        except CommandError:
+            return False
+        self.counts["sync_partial_ok"] += 1
+        log.info("replica %s continues at offset %d", link.address, offset)
+        self._accept(link, b"+CONTINUE %s\r\n" % history.id if takes_new_id else b"+CONTINUE\r\n")
+        await link.send(found.missed)
+        return True
+
+    async def _prepare(self, link: Link, checkpoint: ClusterCheckpoint) -> History:
+        node, handshake, began_ms = self._node, link.handshake, self._node.monotonic_ms()
+        if began_ms < self._refused_until_ms:
+            handshake.require(node.settings, self._refused)
+        position = await checkpoint.take()
+        needed = await checkpoint.requirements() if handshake.parts.keys else Requirements()
+        self._survey_ms = node.monotonic_ms() - began_ms
+        link.require(needed)
+        rdb_format = handshake.rdb_format(node.settings, needed.features)
+        if omitted := sorted(needed.features - rdb_format.features - {Feature.ACTIVE_TIMES}):
+            log.warning("replica %s gets streams without %s; see repl-format", link.address, " and ".join(omitted))
+        history = History(self._new_id(), rdb_format.name, node.settings.databases)
+        link.attach(history, await self._source.open(position), mark := Mark(history.first_offset, encode(position)))
+        self.histories.extend(history, b"", mark)
+        return history
