@@ -248,7 +248,7 @@ def test_the_last_node_of_an_open_cluster_hands_out_its_data(start: Start) -> No
         link.sendall(b"SYNC\r\n")
         header = next(line for line in stream if line.strip())
         assert header.startswith(b"$"), header
-        assert stream.read(5) == b"REDIS"
+        assert stream.read().startswith(b"REDIS")  # no stream can follow, so the connection ends
 
 
 def test_recovery_into_a_new_directory_keeps_the_survivors_rules(

@@ -22,8 +22,9 @@ _MEMBERS_ONLY = frozenset(
      "cluster|slot-stats")
 )  # fmt: skip
 _REDRAFT_AT_GATEWAYS = frozenset(
-    ("help", "login", "status", "report", "overview", "view", "members", "shards", "table", "transactions")
-)
+    ("help", "login", "status", "report", "overview", "view", "members", "shards", "table", "transactions",
+     "standby", "stream")
+)  # fmt: skip
 """The node commands under REDRAFT that need neither data nor membership."""
 
 

@@ -22,6 +22,7 @@ from redraft.commands.table import command
 from redraft.node.admission.redirect import host_and_port, server_mode
 from redraft.node.admission.standalone import is_cluster_enabled
 from redraft.node.node import Node, SessionContext
+from redraft.node.replication.psync.link import ReplicaStatus
 from redraft.node.sessions.census import Trait
 from redraft.node.sessions.client_info import SESSION_BYTES
 from redraft.node.sessions.gather import node_operation
@@ -63,6 +64,8 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
     elif "default" in asked:
         wanted |= {name for name in SECTIONS if name not in NON_DEFAULT_SECTIONS}
     node, combined = context.node, sorted(wanted & _COMBINED.keys())
+    if "replication" in wanted and node.replication.status.state.is_recording:
+        combined.append("replication")
     if not (combined and node.clients.siblings.of(context.session)):
         return _format(node, context.session, wanted, [])
     return context.gather(_process_report, combined, partial(_format, node, context.session, wanted))
@@ -72,7 +75,10 @@ def _format(node: Node, session: Session, wanted: set[str], reports: list[_Proce
     sections = {}
     for name, (title, section) in SECTIONS.items():
         if name in wanted and section is _replication:
-            sections[title] = _replication(node, session)
+            followers = [
+                each for report in reports for each in report.followers
+            ] or node.replication.replicas.statuses()
+            sections[title] = _replication(node, session) | _psync_replicas(followers)
         elif name in wanted:
             sections[title] = _COMBINED[name](node, reports) if reports and name in _COMBINED else section(node)
     return format_sections(sections)
@@ -374,6 +380,16 @@ def _replication(node: Node, session: Session | None = None) -> Lines:
     }
 
 
+def _psync_replicas(followers: list[ReplicaStatus]) -> Lines:
+    lines: Lines = {"psync_replicas": len(followers)}
+    for number, each in enumerate(followers):
+        lines[f"psync_replica{number}"] = (
+            f"ip={each.host},port={each.port},state={each.state},sent_offset={each.sent_offset},"
+            f"offset={each.acknowledged_offset},lag_bytes={each.lag_bytes},lag_seconds={each.lag_ms / 1000:.3f}"
+        )
+    return lines
+
+
 def _cpu(node: Node) -> Lines:
     return {f"used_cpu_{name}": f"{seconds:.6f}" for name, seconds in node.process.cpu_seconds().items()}
 
@@ -426,6 +442,7 @@ class _ProcessReport(msgspec.Struct, frozen=True, array_like=True):
     commands: list[CommandCounts]
     errors: dict[str, int]
     replicas: list[ReplicaKeys]
+    followers: list[ReplicaStatus] = []
 
 
 @node_operation("info", list[str], _ProcessReport)
@@ -440,6 +457,7 @@ def _process_report(node: Node, wanted: list[str]) -> _ProcessReport:
         command_counts(node.table, duplicates) if {"commandstats", "latencystats"} & {*wanted} else [],
         dict(errors),
         replica_keys(node) if {"keyspace", "stats"} & {*wanted} else [],
+        node.replication.replicas.statuses(),
     )
 
 

@@ -201,7 +201,6 @@ def test_commands_for_members_are_refused_with_their_addresses(fleet: GatewayFle
     client = fleet.add_gateway().connect()
     for line in (
         "SAVE",
-        "SYNC",
         "CLUSTER COUNTKEYSINSLOT 1",
         "REDRAFT LEAVE",
         "REDRAFT SPLIT 1",

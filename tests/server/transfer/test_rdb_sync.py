@@ -8,7 +8,6 @@ from collections.abc import Callable
 
 import pytest
 
-from redraft.error_codes import NO_REPLICAS
 from redraft.rdb.file import FileReader, Key
 from redraft.server.transfer.rdb_sync import MAX_CONCURRENT
 from redraft.testing import wait_until
@@ -22,14 +21,18 @@ def copies(server: Server) -> list[str]:
     return [path.name for path in server.directory.glob("**/copy-*")]
 
 
-def asking(server: Server, *, filter_only: bytes | None = None) -> socket.socket:
+def asking(server: Server, *, filter_only: bytes | None = None, is_rdb_only: bool = True) -> socket.socket:
     """A client that has sent SYNC, optionally after a filter, and is receiving an RDB file."""
     client = socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS)
     if filter_only is not None:
         client.sendall(b'REPLCONF rdb-filter-only "%s"\r\n' % filter_only)
         assert client.recv(5) == b"+OK\r\n"
+    client.sendall(b"REPLCONF capa eof rdb-only %d\r\n" % is_rdb_only)
+    assert client.recv(5) == b"+OK\r\n"
     client.sendall(b"SYNC\r\n")
-    assert client.recv(5) == b"$EOF:"
+    while (first := client.recv(1)) == b"\n":
+        pass
+    assert first + client.recv(4) == b"$EOF:"
     return client
 
 
@@ -62,44 +65,28 @@ def test_sync_sends_all_data_and_leaves_the_connection_usable(server: Server) ->
 
 
 @pytest.mark.parametrize(("wanted", "count"), [(b"functions", 1), (b"", 0)])
-def test_the_rdb_contains_only_what_was_requested(server: Server, wanted: bytes, count: int) -> None:
+@pytest.mark.parametrize("is_rdb_only", [True, False])
+def test_the_rdb_contains_only_what_was_requested(server: Server, is_rdb_only: bool, wanted: bytes, count: int) -> None:
     """`redis-cli --functions-rdb` wants functions, `redis-cli --replica` nothing."""
     connection = Connection(server.port)
     connection("SET", "k", "v")
     connection("FUNCTION", "LOAD", "REPLACE", "#!lua name=lib\nredis.register_function('f', function() end)")
-    copy = received(asking(server, filter_only=wanted))
+    copy = received(asking(server, filter_only=wanted, is_rdb_only=is_rdb_only))
     assert names(copy) == []
     assert copy.count(b"name=lib") == count
 
 
-def test_psync_serves_tools_and_rejects_replicas(server: Server) -> None:
-    """A Redis replica would treat the snapshot as current forever."""
-    connection = Connection(server.port)
-    connection("SET", "k", "v")
-    assert connection("REPLCONF", "listening-port", 1, "capa", "eof") == b"OK"
-    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as client:
-        client.sendall(b"PSYNC ? -1\r\n")
-        file = client.makefile("rb")
-        word, identity, offset = file.readline().split()
-        assert (word, len(identity), int(offset) > 0) == (b"+FULLRESYNC", 40, True)
-        mark = file.readline().strip().removeprefix(b"$EOF:")
-        copy = b""
-        while not copy.endswith(mark):
-            copy += file.read1(1 << 16)
-        assert b"k" in names(copy.removesuffix(mark))
-    assert connection("REPLCONF", "capa", "eof", "capa", "psync2") == b"OK"
-    for words in (("PSYNC", "?", "-1"), ("SYNC",)):
-        assert str(connection(*words)) == NO_REPLICAS
-
-
-def test_a_disconnect_leaves_no_temporary_files(server: Server) -> None:
+@pytest.mark.parametrize("is_rdb_only", [True, False])
+def test_a_disconnect_leaves_no_temporary_files(server: Server, is_rdb_only: bool) -> None:
     connection = Connection(server.port)
     connection.pipeline([(b"SET", b"key:%d" % number, b"x" * 10_000) for number in range(3000)])
-    leaving = asking(server)
+    leaving = asking(server, is_rdb_only=is_rdb_only)
     assert len(copies(server)) == 1
     assert connection("SET", "others", "are served") == b"OK"
     leaving.close()
     wait_until(lambda: not copies(server))
+    connection("SAVE"), connection("SAVE")
+    assert not (is_rdb_only and any(server.directory.glob("**/effects/*")))
 
 
 def test_transfer_files_left_by_a_crash_are_removed_at_startup(start: Callable[..., Server]) -> None:

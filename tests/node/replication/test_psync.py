@@ -1,0 +1,215 @@
+"""PSYNC at any node: the snapshot, the stream, resuming, refusals and draining."""
+
+from __future__ import annotations
+
+import io
+from types import SimpleNamespace
+from unittest import mock
+
+import pytest
+
+from redraft.error_codes import NO_REPLICAS
+from redraft.errors import CommandError
+from redraft.levels import OUTGOING_STREAM
+from redraft.node.replication.psync import histories
+from redraft.node.replication.stream.reader import Reader
+from redraft.node.replication.stream.records import GONE
+from redraft.rdb.file import FileReader, Key
+from redraft.shard.source_effects import unpack_calls
+from support.cross_shard import A, B, C, D
+from support.regions import Regions
+
+REDIS_7 = "capa psync2"
+REDIS_8 = "capa psync2 capa rdb-channel-repl"
+TOOL = ""
+
+
+class Cluster(Regions):
+    def __init__(self, layout="one node", **settings):
+        super().__init__(settings, only=layout)
+        self.fleet = self.fleets["only"]
+
+    def __call__(self, *commands):
+        return self.call("only", *commands)
+
+
+class Follower:
+    """Continues another one, if given."""
+
+    def __init__(self, cluster, options=REDIS_7, earlier=None, node=1):
+        self.cluster, self.client, self.data = cluster, cluster.fleet[node].connect(), bytearray()
+        assert self.client(f"REPLCONF ip-address replica listening-port {node} {options}") == b"OK"
+        self.client.feed = self.data.extend
+        self.id, self.offset = (earlier.id, earlier.offset) if earlier else ("?", -2)
+        self.client.ask(f"PSYNC {self.id} {self.offset + 1}")
+        self.reply, *self.words = self.line().split()
+        if self.reply == "+FULLRESYNC":
+            self.snapshot = self.take(int(self.line()[1:]))
+            self.id, self.offset = self.words[0], int(self.words[1])
+        elif self.reply == "+CONTINUE" and self.words:
+            self.id = self.words[0]
+
+    def take(self, count):
+        self.cluster.until(lambda: len(self.data) >= count)
+        taken, self.data[:count] = bytes(self.data[:count]), b""
+        return taken
+
+    def line(self):
+        return self.take(self.cluster.until(lambda: self.data.find(b"\r\n") + 1) + 1).decode().strip()
+
+    def names(self):
+        records = FileReader(io.BytesIO(self.snapshot).read).records()
+        return sorted(each.name.decode() for each in records if isinstance(each, Key))
+
+    def written(self):
+        """The keys of the writes that arrive soon."""
+        self.cluster.pass_time(500)
+        self.offset += len(self.data)
+        calls = unpack_calls(self.take(len(self.data)))
+        return [argv[1].decode() for argv in calls if len(argv) > 1 and argv[0] not in (b"SELECT", b"REPLCONF")]
+
+    def acknowledge(self):
+        self.written()
+        self.client.ask(f"REPLCONF ACK {self.offset}")
+
+
+def test_a_node_without_the_shards_sends_each_key_once_during_a_migration():
+    cluster, keys = Cluster("remote"), sorted(map(str, range(300)))
+    cluster("MSET " + " ".join(f"{each} v" for each in keys))
+    cluster.fleet[1].connect().ask("REDRAFT MERGE 2 3")
+    for _ in range(3):
+        assert (follower := Follower(cluster)).names() == keys
+    cluster(f"MSET {A} 1 {B} 1 {C} 1 {D} 1")
+    assert follower.written()
+
+
+def test_it_continues_at_another_node_and_a_forked_history_keeps_its_own_offsets():
+    cluster = Cluster("replicated")
+    first = Follower(cluster)
+    cluster("SET one 1")
+    assert first.written() == ["one"]
+    behind = SimpleNamespace(id=first.id, offset=first.offset)
+    cluster("SET two 2")
+    assert first.written() == ["two"]
+    cluster.fleet.kill(1)
+    cluster("SET three 3", f"MGET {A} {B} {C} {D}")
+    second = Follower(cluster, earlier=behind, node=2)
+    assert (second.reply, second.written()) == ("+CONTINUE", ["two", "three"])
+    assert second.id != first.id
+    cluster.fleet.start(1)
+    assert Follower(cluster, earlier=first).written() == ["three"]
+    second.offset = 1
+    assert Follower(cluster, earlier=second, node=3).written() == ["one", "two", "three"]
+
+
+@pytest.mark.parametrize(("options", "node"), [(TOOL, 1), (REDIS_7, 2)])
+def test_a_tool_continues_inside_a_batch(options, node):
+    cluster = Cluster("one shard")
+    first = Follower(cluster, options)
+    cluster("SET one 1")
+    part, first.offset = first.take(20), first.offset + 20
+    cluster("SET two 2")
+    second = Follower(cluster, options, first, node)
+    second.data[:0] = part
+    assert (second.reply, second.written(), first.client.closed) == ("+CONTINUE", ["one", "two"], options == TOOL)
+
+
+def test_marks_and_backlog_are_bounded_and_other_offsets_get_a_full_copy(monkeypatch):
+    monkeypatch.setattr(histories, "MAX_MARKS", 2)
+    monkeypatch.setattr(histories, "BACKLOG_BYTES", 500)
+    monkeypatch.setattr(histories, "MARKS_BYTES", 2000)
+    cluster = Cluster()
+    first, kept = Follower(cluster), cluster.nodes()[0].replication.replicas.histories
+    cluster.pass_time(5000)
+    for first.offset in (1, 1 << 62, -(1 << 62)):
+        assert {Follower(cluster, each, first).reply for each in (TOOL, REDIS_7)} == {"+FULLRESYNC"}
+    assert kept.backlog_bytes <= 500
+    assert 0 < kept.marks_bytes <= 2000
+
+
+def test_after_lost_effects_the_link_ends_and_the_next_gets_a_full_copy():
+    cluster = Cluster()
+    first = Follower(cluster)
+    with mock.patch.object(Reader, "read", side_effect=CommandError(GONE)):
+        cluster.until(lambda: first.client.closed)
+    assert Follower(cluster, earlier=first).reply == "+FULLRESYNC"
+
+
+@pytest.mark.parametrize(
+    ("write", "reason", "remedy"),
+    [("JSON.SET k $ 1", "JSON", "repl-json yes"), ("HSETEX k EX 99 FIELDS 1 f v", "TTLs:", "repl-format redis-7.4")],
+)
+def test_a_replica_never_gets_a_type_that_it_may_lack(write, reason, remedy, caplog):
+    cluster = Cluster()
+    replica, tool = Follower(cluster), Follower(cluster, TOOL)
+    cluster(write)
+    assert (replica.written(), replica.client.closed, {*tool.written()}) == ([], True, {"k"})
+    for _ in range(2):
+        refused = Follower(cluster, earlier=replica)
+        assert (refused.reply, reason in refused.words, reason in caplog.text) == ("-NOMASTERLINK", True, True)
+        cluster.pass_time(20_000)
+    cluster(f"CONFIG SET {remedy}")
+    assert Follower(cluster, earlier=replica).names() == ["k"]
+
+
+def test_the_snapshot_has_the_announced_format_and_keys_that_are_expired_but_not_deleted():
+    cluster = Cluster()
+    cluster("SET k v PX 500", "HSETEX h PX 500 FIELDS 1 f v", "REDRAFT STANDBY FENCE")
+    cluster.pass_time(1000)
+    for options, magic in (REDIS_8, b"REDIS0012"), (f"{REDIS_7} version 9.1.0", b"VALKEY080"):
+        assert ((follower := Follower(cluster, options)).snapshot[:9], follower.names()) == (magic, ["h", "k"])
+
+
+@pytest.mark.parametrize("unsent_bytes", [0, 1])
+def test_a_dead_follower_is_dropped_and_gets_one_batch_once_its_connection_is_full(unsent_bytes):
+    cluster = Cluster(repl_timeout=3)
+    follower = Follower(cluster)
+    follower.client.session.transport = SimpleNamespace(unsent_bytes=unsent_bytes)
+    cluster("SET one 1")
+    assert follower.written() == ["one"]
+    cluster("SET two 2")
+    assert follower.written() == ([] if unsent_bytes else ["two"])
+    cluster.until(lambda: follower.client.closed, 4)
+    assert not cluster.nodes()[0].replication.replicas.links
+
+
+def test_where_no_stream_can_follow_a_link_ends_and_a_replica_is_refused():
+    cluster = Cluster("one shard", repl_timeout=3)
+    follower = Follower(cluster)
+    cluster.fleet.cut(1)
+    cluster.until(lambda: follower.acknowledge() or follower.client.closed, 1)
+    assert Follower(cluster, earlier=follower).reply == "-NOMASTERLINK"
+    with mock.patch.object(cluster.nodes()[0].table, "level", OUTGOING_STREAM - 1):
+        assert Follower(cluster).words == NO_REPLICAS.split()[1:]
+
+
+def test_followers_are_listed_but_count_for_nothing():
+    cluster = Cluster()
+    follower = Follower(cluster)
+    cluster("SET k v")
+    follower.acknowledge()
+    assert cluster("SET k v", "WAIT 1 100") == 0
+    info = cluster("INFO").decode()
+    for each in "connected_slaves:0", "sync_full:1", "psync_replica0:ip=replica,port=1,state=online":
+        assert each in info
+    assert f"offset={follower.offset},lag_bytes=" in info
+    assert b"flags=S" in cluster("CLIENT LIST TYPE slave")
+    assert (cluster("CLIENT KILL TYPE normal"), cluster("CLIENT KILL TYPE replica")) == (0, 1)
+
+
+def test_drain_lists_only_the_followers_that_have_acknowledged_all_writes():
+    cluster = Cluster("remote")
+    prompt, late = Follower(cluster), Follower(cluster, node=2)
+    prompt.acknowledge(), late.acknowledge()
+    cluster(f"MSET {A} 1 {B} 1", "REDRAFT STANDBY FENCE")
+    assert str(cluster("REDRAFT STANDBY DRAIN 500")).startswith("TRYAGAIN")
+    (operator := cluster.fleet[3].connect()).ask("REDRAFT STANDBY DRAIN 2000")
+    assert cluster.until(lambda: prompt.acknowledge() or operator.replies()) == [[b"replica:1"]]
+
+
+@pytest.mark.parametrize(("rules", "answer"), [("+psync", b"+FULLRESYNC"), ("+@all ~own:*", b"-NOPERM")])
+def test_psync_must_be_granted_by_name_or_with_all_keys(rules, answer):
+    cluster = Cluster()
+    cluster(f"ACL SETUSER u on >p {rules}")
+    (client := cluster.fleet[1].connect()).ask("AUTH u p", "PSYNC ? -1")
+    cluster.until(lambda: answer in client.raw)
