@@ -81,6 +81,8 @@ class ReplicationState(msgspec.Struct, frozen=True, array_like=True):
     """The limit for each phase of a switchover."""
     failure: str = ""
     """Why the last switchover was abandoned."""
+    linked_as: str = ""
+    """The cluster's own id when it got its `peer`. A restore or a recovery changes that id."""
 
     @property
     def active_fence(self) -> int:

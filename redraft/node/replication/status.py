@@ -72,6 +72,11 @@ class Status:
         is_valid = self.state.peer is not None and self._node.monotonic_ms() < self._heard_ms + REPORT_VALID_MS
         return self._progress if is_valid else Progress()
 
+    def is_detached(self, state: ReplicationState) -> bool:
+        """Whether this cluster was restored or recovered from the one that had a peer. Following would undo that."""
+        is_copy = state.linked_as not in ("", self._node.cluster.id)
+        return is_copy and state.peer is not None and state.role is not Role.PRIMARY
+
     def complete_ms(self) -> int:
         """The time up to which a standby has its source's writes; 0 before the first copy."""
         if self.state.role is not Role.STANDBY or self.state.position is None:

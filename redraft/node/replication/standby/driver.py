@@ -6,6 +6,7 @@ from __future__ import annotations
 import logging
 from typing import NoReturn
 
+from redraft.cluster.live_copies import DETACHED_ADVICE
 from redraft.commands.replication import OUTDATED
 from redraft.errors import CommandError
 from redraft.keyspace.replication import Peer, Role
@@ -48,10 +49,15 @@ class Driver:
 
     async def _supervise(self) -> None:
         node, work, running = self._node, None, None
+        has_warned = False
         while (peer := self._status.state.peer) is not None:
             if not node.loading and node.default_shard.shard.is_held:
                 node.default_shard.activate(reads_time=False)  # or it would not replace a dead leader
             wanted = (peer.cluster, peer.addresses) if not node.loading and node.default_shard.is_ready_leader else None
+            if wanted is not None and self._status.is_detached(self._status.state):
+                if not has_warned and self._status.state.role is Role.STANDBY:
+                    log.warning(DETACHED_ADVICE)
+                wanted, has_warned = None, True
             if work is not None and (wanted != running or work.is_done):
                 work.cancel()
                 work = None
@@ -85,6 +91,8 @@ class Driver:
         while (
             state := (await self._register.read()).state
         ).peer is not None and state.peer.cluster == link.peer.cluster:
+            if self._status.is_detached(state):
+                return
             link.peer = state.peer
             if state.role is Role.STANDBY:
                 await Following(self._node, self._register, self._users, link, self._progress, state).run()

@@ -110,13 +110,19 @@ class Following:
     async def _stream(self, position: Position) -> None:
         """Apply batches up to a new fence, while fetching the next ones."""
         following = Task(self._node, self._link.ask(Read(position), Changes))
+        advanced_ms = self._node.monotonic_ms()
         try:
             while position.fence in (0, self._examined_fence):
                 changes = await following
-                position = changes.batches[-1].position
+                complete_ms, position = position.complete_ms, changes.batches[-1].position
                 if position.fence in (0, self._examined_fence):
                     following = Task(self._node, self._link.ask(Read(position), Changes))
                 await self._apply(changes)
+                if position.complete_ms > complete_ms or any(each.commands for each in changes.batches):
+                    advanced_ms, self._progress.error = self._node.monotonic_ms(), ""
+                    self._link.note_progress()
+                else:
+                    self._link.note_stall(self._node.monotonic_ms() - advanced_ms)
         except CommandError as error:
             if error.text != GONE:
                 raise
@@ -142,7 +148,6 @@ class Following:
         if changes.users is not None:
             await self._write()  # fails if this is no standby any more
             await self._users.adopt(changes.users)
-        progress.error = ""
 
     # The standby's side of a switchover (`switchover`).
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from typing import Any, Protocol, TypeVar
 
@@ -17,6 +18,7 @@ from redraft.node.replication.stream.records import GONE
 T = TypeVar("T")
 TLS_SCHEME = "rediss://"
 HELLO_TIMEOUT_MS, TIMEOUT_MS = 3000, 15_000
+MIN_STALL_MS, MAX_STALL_MS = 10_000, 270_000
 
 
 class Connection(Protocol):
@@ -34,7 +36,7 @@ Dial = Callable[[str], Connection]
 
 
 class Link:
-    """After a failure it tries the next address."""
+    """After a failure it tries the other addresses, beginning with those that the operator named."""
 
     def __init__(self, node: NodeState[ShardState], dial: Dial, peer: Peer) -> None:
         """A peer without a cluster id accepts any cluster."""
@@ -42,14 +44,27 @@ class Link:
         self._connection: Connection | None = None
         self.address = ""
         self.identity: Identity
+        self._attempts: Counter[str] = Counter()
+        self._stall_ms = MIN_STALL_MS
+
+    def note_progress(self) -> None:
+        """Forget the earlier failures."""
+        self._attempts, self._stall_ms = Counter([self.address]), MIN_STALL_MS
+
+    def note_stall(self, duration_ms: int) -> None:
+        """Raise CommandError if a node has answered for too long without progress, as in a minority. The limit grows,
+        because all nodes may need that long to fetch a huge write, or to find that one is gone."""
+        if duration_ms > self._stall_ms:
+            self._stall_ms = min(MAX_STALL_MS, 3 * self._stall_ms)
+            raise CommandError(f"ERR {self.address} answers, but its stream does not advance: check that cluster")
 
     async def connect(self) -> Identity:
         """Connect if necessary. Raises CommandError with the first failure once all addresses have failed."""
         if self._connection is not None:
             return self.identity
         addresses, errors = [*dict.fromkeys((*self.peer.addresses, *self.peer.discovered))], {}
-        first = addresses.index(self.address) + 1 if self.address in addresses else 0
-        for self.address in addresses[first:] + addresses[:first]:
+        for self.address in sorted(addresses, key=self._attempts.__getitem__):
+            self._attempts[self.address] += 1
             try:
                 await self._log_in()
             except CommandError as error:

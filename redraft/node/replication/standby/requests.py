@@ -40,8 +40,11 @@ class RoleRequests:
         """Become a standby, or change the addresses of the source."""
         (peer, source), register = await self._describe(addresses), self._register
         state, _, is_empty = await register.read()
+        linked: dict[str, Any] = {"peer": peer, "linked_as": self._node.cluster.id}
         if follows(state, peer.cluster):
-            await register.update(lambda state: {"peer": peer} if follows(state, peer.cluster) else None)
+            if state.linked_as != self._node.cluster.id:  # a switchover concerned the original cluster
+                linked |= {"accepted": 0, "fence": 0}
+            await register.update(lambda state: linked if follows(state, peer.cluster) else None)
             return
         if follows(source, await register.identify()):
             raise CommandError("ERR that cluster is a standby of this one: see redraft standby switchover")
@@ -51,7 +54,7 @@ class RoleRequests:
                 await register.write(state, role=Role.PRIMARY)
         if not (is_empty or discards):
             raise CommandError(NOT_EMPTY)
-        await register.update(lambda _: _UNLINKED | {"role": Role.STANDBY, "peer": peer, "position": None})
+        await register.update(lambda _: _UNLINKED | linked | {"role": Role.STANDBY, "position": None})
         log.warning("this cluster is now a standby of %s", ", ".join(addresses))
 
     async def promote(self) -> int:
@@ -86,6 +89,12 @@ class RoleRequests:
                 raise CommandError("ERR this cluster is not the primary, or another switchover is in progress")
             if not follows(standby, own):
                 raise CommandError("ERR that cluster is not a standby of this one")
-            return {"peer": peer, "timeout_ms": timeout_ms, "failure": "", "position": None}
+            return {
+                "peer": peer,
+                "timeout_ms": timeout_ms,
+                "failure": "",
+                "position": None,
+                "linked_as": self._node.cluster.id,
+            }
 
         await self._register.update(edit)

@@ -166,6 +166,10 @@ class EffectLog:
 
     # Retention.
 
+    def retained_bytes(self) -> int:
+        """The size of all records, including those that have yet to be written."""
+        return self.size_bytes + sum([each.size_bytes - FILE_BYTES for each in self._open.values()])
+
     def limit_bytes(self) -> int:
         """As much as the Raft logs keep."""
         wanted = self._node.settings.log_retain_bytes + self._node.settings.flush_log_bytes

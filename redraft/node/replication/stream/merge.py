@@ -89,6 +89,7 @@ class Merge:
     def take(self) -> tuple[Batch, bool]:
         """The next effects, possibly none, and whether more are ready. Raises CommandError with `GONE`."""
         commands, needs, size = list[bytes](), 0, 0
+        first_us = last_us = 0
         self.overflowing.clear()
         while size < BATCH_BYTES and (feed := self._maybe_next()) is not None:
             record = feed.records[0][0]
@@ -96,7 +97,9 @@ class Merge:
                 if commands:
                     break
                 raise CommandError(GONE)
-            commands += joined
+            if joined:
+                commands += joined
+                first_us, last_us = first_us or record.time_us, record.time_us
             size += RECORD_BYTES + sum(map(len, joined))
             for shard, part in parts.items():
                 needs |= part.effects.needs if part.effects else 0
@@ -105,7 +108,8 @@ class Merge:
             self._ahead.discard((feed.shard, feed.pop().log_index))
             if record.seals or record.takes:
                 self._sealed = self._sealed.difference(record.takes).union(record.seals)
-        return Batch(b"".join(commands), needs, self._position()), size >= BATCH_BYTES
+        times_ms = (first_us // 1000, last_us // 1000) if commands else ()
+        return Batch(b"".join(commands), needs, self._position(), times_ms), size >= BATCH_BYTES
 
     def is_drained(self, round_number: int) -> bool:
         """Whether it has passed on all that was acknowledged before a round."""

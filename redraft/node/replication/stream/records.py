@@ -71,3 +71,5 @@ class Batch(msgspec.Struct, frozen=True, array_like=True):
     needs: int
     position: Position
     """The position after them."""
+    times_ms: tuple[int, ...] = ()
+    """When the source executed the first and the last of them."""

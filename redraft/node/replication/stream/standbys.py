@@ -32,6 +32,9 @@ class Standby:
     reader: Reader | None = None
     copy: FullCopy | None = None
     users_index: int = -1
+    complete_ms: int = 0
+    lag_bytes: int = 0
+    """These two describe what it has received."""
 
 
 class Standbys:
@@ -79,6 +82,7 @@ class Standbys:
         index = self._node.config.users.index
         users = None if index == standby.users_index else self._users.definitions()
         standby.reader, standby.users_index = reader, index
+        standby.complete_ms, standby.lag_bytes = request.position.complete_ms, reader.lag_bytes
         return Changes(batches, reader.lag_bytes, await self._identity(), users)
 
     async def _copy(self, session: Session, request: Copy) -> Chunks:
