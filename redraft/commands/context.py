@@ -137,6 +137,7 @@ class Context:
         if (effects := self.effects) is not None:
             (effects.calls if effects.database == self.database else effects.select(self.database)).append(call)
             effects.needs |= needs
+            effects.is_verbatim = False
 
     @contextmanager
     def applying_effects(self) -> Iterator[None]:

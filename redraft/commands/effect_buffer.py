@@ -28,7 +28,7 @@ _NO_DATABASE = -1
 class EffectBuffer:
     """The fields correspond to those of `Effects`."""
 
-    __slots__ = ("calls", "database", "has_new_indexes", "library", "needs", "pieces")
+    __slots__ = ("calls", "database", "has_new_indexes", "is_verbatim", "library", "needs", "pieces", "verbatim_length")
 
     def __init__(self) -> None:
         self.clear()
@@ -42,17 +42,21 @@ class EffectBuffer:
         self.pieces = [self.calls]
         self.library: list[Call] = []
         self.has_new_indexes, self.needs = False, 0
+        self.is_verbatim, self.verbatim_length = True, 0
+        """If this holds and `calls` has this length, each command of the entry is its own effect."""
 
-    def select(self, database: int) -> list[Call]:
+    def select(self, database: int, is_verbatim: bool = False) -> list[Call]:
         """The list to which the next changes of a database are appended."""
+        self.is_verbatim &= is_verbatim
         if database != self.database:
+            self.verbatim_length += 1
             self.database = database
             self.calls.append((b"SELECT", b"%d" % database))
         return self.calls
 
     def add_piece(self, *calls: Call) -> None:
         """Add a flush or swap."""
-        self.calls, self.database = [], _NO_DATABASE
+        self.calls, self.database, self.is_verbatim = [], _NO_DATABASE, False
         self.pieces += [*calls], self.calls
 
     def truncate(self, count: int) -> None:

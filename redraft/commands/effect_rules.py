@@ -23,6 +23,7 @@ from redraft.values.hash_view import HashView
 
 Rewrite = Callable[[Context, list[bytes], Reply], None]
 """Records a call that has succeeded. If the command has keys, it is called only after a change of the database."""
+_UNITS_MS = {b"EX": 1000, b"ex": 1000, b"PX": 1, b"px": 1}
 
 
 class Rule(enum.Enum):
@@ -42,7 +43,8 @@ def _buffer(context: Context) -> EffectBuffer:
 
 
 def _named(name: bytes, context: Context, argv: list[bytes], reply: Reply) -> None:
-    _buffer(context).select(context.database).append(argv if argv[0] == name else [name, *argv[1:]])
+    is_verbatim = argv[0] == name
+    _buffer(context).select(context.database, is_verbatim).append(argv if is_verbatim else [name, *argv[1:]])
 
 
 def _newer(context: Context, argv: list[bytes], reply: Reply) -> None:
@@ -61,6 +63,14 @@ def _string(context: Context, argv: list[bytes], reply: Reply) -> None:
         context.add_effect(b"SET", key, value)
     else:
         context.add_effect(b"SET", key, value, b"PXAT", b"%d" % deadline_ms)
+
+
+def _set(context: Context, argv: list[bytes], reply: Reply) -> None:
+    """The most frequent options need no lookup."""
+    if len(argv) == 5 and (unit_ms := _UNITS_MS.get(argv[3])):
+        context.add_effect(b"SET", argv[1], argv[2], b"PXAT", b"%d" % (context.now_ms + int(argv[4]) * unit_ms))
+    else:
+        _string(context, argv, reply)
 
 
 def _msetex(context: Context, argv: list[bytes], reply: Reply) -> None:
@@ -102,12 +112,13 @@ def _lrem(context: Context, argv: list[bytes], reply: Reply) -> None:
 
 def _zadd(context: Context, argv: list[bytes], reply: Reply) -> None:
     """Valkey does not accept hexadecimal scores."""
+    call = argv
     if len(argv) > 4 or not argv[2].isdigit():
-        argv = argv.copy()
+        call = argv.copy()
         for at in range(len(argv) - 2, 1, -2):
             if argv[at].lower().find(b"0x") >= 0:
-                argv[at] = b"%r" % parse.floating(argv[at])
-    context.add_effect(*argv)
+                call[at] = b"%r" % parse.floating(argv[at])
+    _buffer(context).select(context.database, call == argv).append(call)
 
 
 def _smove(context: Context, argv: list[bytes], reply: Reply) -> None:
@@ -227,7 +238,8 @@ _RULES: dict[str, Rule | Rewrite] = {
     _internal("waiter unblock wait-share wait-add wait-remove wait-retry"): Rule.NOTHING,
     _internal("seal unseal give receive generations bring bulk own usage decline clear"): Rule.NOTHING,
     _internal("clear-library expect-indexes"): Rule.NOTHING,
-    "set setnx setex psetex getset getdel delex delifeq incrbyfloat increx": _string,
+    "set": _set,
+    "setnx setex psetex getset getdel delex delifeq incrbyfloat increx": _string,
     "msetex": _msetex,
     "mset msetnx": partial(_named, b"MSET"),
     "del unlink": partial(_named, b"DEL"),

@@ -101,15 +101,16 @@ def xadd(context: Context, argv: list[bytes]) -> Any:
     if request.producer:
         producers_of(stream).record(request.producer, idempotent_id, number)
     stream.append(number, fields, context.keyspace.thresholds)
+    word = format_id(number)
     if context.effects is not None:
-        context.add_effect(b"XADD", argv[1], word := format_id(number), *fields)
+        context.add_effect(b"XADD", argv[1], word, *fields)
         if is_new:
             stream_effects.record_settings(context, argv[1])
         if request.producer:
             context.add_effect(b"XIDMPRECORD", argv[1], request.producer, idempotent_id, word, needs=TRANSLATION)
     if request.trim is not None and request.trim.apply(context, argv[1], stream) and context.call is not None:
         context.call.later.append(("t xtrim", argv[1]))
-    return format_id(number)
+    return word
 
 
 @_single_key(

@@ -166,6 +166,11 @@ def commands(data: bytes) -> Iterator[LoggedCommand]:
             yield LoggedCommand(database, argv)
 
 
+def encoded_commands(data: bytes) -> bytes:
+    """An entry's commands as RESP, which start in database 0."""
+    return data[HEADER_BYTES : _commands_end(data)]
+
+
 def runs(data: bytes) -> list[LoggedRun]:
     """As `commands`, in runs. Raises CorruptDataError."""
     found, database = [], 0

@@ -72,7 +72,6 @@ class Executor:
 
     __slots__ = (
         "_monotonic_ns",
-        "_recorder",
         "_records",
         "_table",
         "accesses",
@@ -93,6 +92,7 @@ class Executor:
         "peak_bytes",
         "read_clock",
         "read_context",
+        "recorder",
         "script_caller",
         "slots",
         "slow_ns",
@@ -150,7 +150,7 @@ class Executor:
         self.write_context.on_replication_changed = self._follow_replication
         self.write_context.apply_effects = self._apply_effects
         self._records = records
-        self._recorder: EffectRecorder | None = None
+        self.recorder: EffectRecorder | None = None
         self.interceptor: Interceptor | None = None
         """None at a primary without followers."""
         self.fence: Fence | None = None
@@ -161,17 +161,17 @@ class Executor:
         state = self.keyspace.library.replication
         if self._records:
             if not state.is_recording:
-                self._recorder = self.write_context.effects = None
-            elif self._recorder is None:
-                self._recorder = EffectRecorder(self.write_context)
-            self.keyspace.observe_expiry(None if self._recorder is None else self._recorder.on_expired)
+                self.recorder = self.write_context.effects = None
+            elif self.recorder is None:
+                self.recorder = EffectRecorder(self.write_context)
+            self.keyspace.observe_expiry(None if self.recorder is None else self.recorder.on_expired)
         is_primary = state.role is Role.PRIMARY
-        self.interceptor, self.fence = (self._recorder, None) if is_primary else (Fence(self._recorder), Fence())
+        self.interceptor, self.fence = (self.recorder, None) if is_primary else (Fence(self.recorder), Fence())
         self.on_replication_changed()
 
     def take_effects(self) -> Effects | None:
         """What the entries since the last call have changed, if the cluster is recording."""
-        return None if self._recorder is None else self._recorder.take()
+        return None if self.recorder is None else self.recorder.take()
 
     def _apply_effects(self, effects: bytes) -> str:
         with self.write_context.applying_effects():
@@ -187,7 +187,7 @@ class Executor:
             except CommandError as error:  # unlike an unknown command in the log, it must not stop the replica
                 return [error.with_traceback(None) if each is argv else None for each in argvs]
         runs = [LoggedRun(database, [*run]) for _, run in groupby(argvs, itemgetter(0))]
-        self.interceptor, self.on_slow = self._recorder, None
+        self.interceptor, self.on_slow = self.recorder, None
         if is_hidden:
             self.interceptor = self.event_emitter = context.effects = None
         self.limit_replies(ReplyBudget())
@@ -508,6 +508,8 @@ class Executor:
 
     def execute_items(self, items: list[Run]) -> list[list[Reply]]:
         """Execute the items of a batch at the current time, and return the replies of each."""
+        if self.recorder is not None:
+            self.recorder.count_items(items)
         replies: list[list[Reply]] = []
         for command, argvs, database, recipients in items:
             if not isinstance(command, Command):
@@ -554,6 +556,8 @@ class Executor:
 
     def apply_runs(self, runs: list[LoggedRun]) -> list[Reply]:
         """Apply runs of such an entry. Returns a reply for each call except MULTI and EXEC."""
+        if self.recorder is not None:
+            self.recorder.count_runs(runs)
         self.counts_calls, self.write_context.tally = False, _UNCOUNTED
         replies: list[Reply] = []
         commands: list[Command] = []  # consecutive single writes, which execute as mixed calls

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Sequence
 from functools import partial
+from itertools import chain
+from operator import attrgetter
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Handler, Kind, Reply, RunHandler
@@ -18,19 +20,50 @@ from redraft.keyspace.database import Database
 from redraft.keyspace.indexes import encode_definitions
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.replication import Effects
-from redraft.shard.entry import pack
+from redraft.shard.batch import Run
+from redraft.shard.entry import LoggedRun, encoded_commands, pack, select
 from redraft.shard.invocation import depends_on_machine
+from redraft.shard.mixed import READ, Mixed
 from redraft.slots import key_slot
 
 log = logging.getLogger("redraft.shard")
 
 MAX_VALUE_BYTES = 256 << 20
 """A larger result is left to a full copy, which sends it in portions."""
+FEW_WORDS, MAX_CACHED_LENGTH = 24, 2048
+_FIRST_DATABASE, _ROLE = select(0), attrgetter("role")
 
 
-def pack_calls(calls: Iterable[Call]) -> bytes:
-    """Encode effects."""
-    return b"".join(map(pack, map(tuple, calls)))
+class _Headers(dict[int, bytes]):
+    """RESP headers by length."""
+
+    def __init__(self, form: bytes) -> None:
+        self._form = form
+
+    def __missing__(self, length: int) -> bytes:
+        header = self._form % length
+        return header if length > MAX_CACHED_LENGTH else self.setdefault(length, header)
+
+
+_ARRAYS, _STRINGS = _Headers(b"\r\n*%d"), _Headers(b"\r\n$%d\r\n")
+
+
+def pack_calls(calls: Sequence[Call]) -> bytes:
+    """Encode effects. For many, this takes 40% less time than hiredis.
+
+    >>> pack_calls([[b"DEL", b""], [b"FLUSHDB"]] * 20) == (pack((b"DEL", b"")) + pack((b"FLUSHDB",))) * 20
+    True
+    """
+    if len(words := [*chain.from_iterable(calls)]) < FEW_WORDS:
+        return b"".join(map(pack, map(tuple, calls)))
+    parts, at = words * 2, 0
+    parts[::2], parts[1::2] = map(_STRINGS.__getitem__, map(len, words)), words
+    for length in map(len, calls):
+        parts[at] = _ARRAYS[length] + parts[at]
+        at += 2 * length
+    parts[0] = parts[0][2:]
+    parts.append(b"\r\n")
+    return b"".join(parts)
 
 
 class Interceptor(dict[Command, tuple[Handler, RunHandler | None]]):
@@ -64,23 +97,48 @@ def _refuse(context: Context, argv: list[bytes]) -> Reply:
 
 
 class EffectRecorder(Interceptor):
-    """Applies `commands.effect_rules`. Only `Rule.FINAL_STATE` observes the keyspace, which costs a call per key."""
+    """Applies `commands.effect_rules`. Only `Rule.FINAL_STATE` observes the keyspace, which costs a call per key.
+
+    Encoding is the main cost. It is saved if every command of an entry has changed something and is verbatim.
+    """
 
     def __init__(self, context: Context) -> None:
         """`context` is that of committed writes."""
         self._context, self._buffer = context, EffectBuffer()
         self._observer = _TouchedKeys()
         context.effects = self._buffer
+        self.entries: list[bytes] = []
+        """The data of those that were applied since the last `take`."""
+
+    def count_runs(self, runs: list[LoggedRun]) -> None:
+        """Note logged commands that are about to execute."""
+        for _, argvs in runs:
+            self._buffer.verbatim_length += len(argvs)
+
+    def count_items(self, items: list[Run]) -> None:
+        """Like `count_runs`, for a batch."""
+        for command, argvs, _, _ in items:
+            if isinstance(command, Mixed):
+                self._buffer.verbatim_length += len(argvs) - [*map(_ROLE, command.commands)].count(READ)
+            elif not isinstance(command, Command):
+                self._buffer.is_verbatim = False
+            elif command.kind is Kind.DATA_WRITE:
+                self._buffer.verbatim_length += len(argvs)
 
     def take(self) -> Effects | None:
         """The effects since the last call, if there are any."""
-        buffer = self._buffer
+        buffer, entries, self.entries = self._buffer, self.entries, []
         if not (buffer.calls or buffer.needs or len(buffer.pieces) > 1):
+            buffer.is_verbatim, buffer.verbatim_length = True, 0
             return None
         if buffer.has_new_indexes:
             buffer.library.append((b"REDRAFT", b"INDEXES", encode_definitions(self._context.keyspace.library.indexes)))
         library = pack_calls(buffer.library) if buffer.library else b""
-        effects = Effects([*map(pack_calls, buffer.pieces)], library, buffer.needs)
+        if buffer.is_verbatim and len(buffer.calls) == buffer.verbatim_length and len(entries) == 1:
+            pieces = [_FIRST_DATABASE + encoded_commands(entries[0])]
+        else:
+            pieces = [*map(pack_calls, buffer.pieces)]
+        effects = Effects(pieces, library, buffer.needs)
         buffer.clear()
         return effects
 
@@ -106,9 +164,9 @@ class EffectRecorder(Interceptor):
                 raise
             if context.db.changes != changes or is_keyless:
                 if rewrite is None or len(argv) == blind_argc:
-                    (buffer.calls if buffer.database == context.database else buffer.select(context.database)).append(
-                        argv
-                    )
+                    if buffer.database != context.database:
+                        buffer.select(context.database, True)
+                    buffer.calls.append(argv)
                 else:
                     try:
                         rewrite(context, argv, reply)
@@ -121,7 +179,8 @@ class EffectRecorder(Interceptor):
     def _run(self, command: Command, run: RunHandler, context: Context, argvs: list[list[bytes]]) -> list[Reply] | None:
         if (replies := run(context, argvs)) is not None:
             call = command.joined and command.joined.maybe_call(argvs)
-            self._buffer.select(context.database).extend([call] if call else argvs)
+            self._buffer.select(context.database, True).extend([call] if call else argvs)
+            self._buffer.verbatim_length -= len(argvs) - 1 if call else 0
         return replies
 
     def _observed(self, handler: Handler, context: Context, argv: list[bytes]) -> Reply:

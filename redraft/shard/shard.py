@@ -573,6 +573,8 @@ class Shard:
         batch = in_flight[0] if in_flight and in_flight[0].index == committed.index else None
         if batch is None:
             self.logged_bytes_since_flush += len(committed.data)
+        if self.executor.recorder is not None:
+            self.executor.recorder.entries.append(committed.data)
         if committed.data[0] & entry.HAS_PLAN or (batch is not None and batch.plan is not None):
             outcome = self._execute_with_plan(committed, batch, header, time_ms)
         elif batch is not None:

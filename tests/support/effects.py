@@ -49,10 +49,10 @@ def apply(cluster: World | Fleet, *effects: bytes | str, **changes: Any) -> Any:
     return getattr(finish(cluster, service.register.write(service.status.state, data, **changes)), "text", None)
 
 
-def record(world: World) -> list[Effects]:
+def record(world: World, fleet: Fleet | None = None) -> list[Effects]:
     """Start recording. The list receives the effects of the first shard."""
-    assert not apply(world, is_recording=True)
-    recorder, found = world.node.shards[0].shard.executor._recorder, list[Effects]()
+    assert not apply(fleet or world, is_recording=True)
+    recorder, found = world.node.shards[0].shard.executor.recorder, list[Effects]()
     assert recorder is not None
     take = recorder.take
 

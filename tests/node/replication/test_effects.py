@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from random import Random
 
 import pytest
 
@@ -16,7 +17,7 @@ from redraft.shard import cold_keys
 from redraft.shard.interceptors import pack_calls
 from redraft.shard.source_effects import unpack_calls
 from redraft.values.list import List
-from support.cross_shard import run, sharded_fleet
+from support.cross_shard import run, sharded_fleet, start
 from support.effects import (
     LIBRARY,
     STRATEGIES,
@@ -29,7 +30,8 @@ from support.effects import (
     scenarios,
     state_of,
 )
-from support.shards import FourShardWorld, finish_moves
+from support.fleet import Fleet
+from support.shards import FourShardWorld, finish_moves, know_each_other
 from support.tries import tries
 from support.world import World
 
@@ -70,6 +72,36 @@ def test_random_writes_reach_a_standby(family, seed):
     source = World(notify_keyspace_events="KEA" if seed % 2 else "", stream_node_max_entries=3)
     source.connect()("PSUBSCRIBE *")
     follow(source, random_writes(source, family, seed, 12))
+
+
+def test_the_effects_of_a_leader_and_a_follower_agree_whether_or_not_they_reuse_the_log():
+    fleet, random = Fleet(), Random(1)
+    fleet.elect()
+    know_each_other(fleet)
+    copies = [(record(fleet[node], fleet), standby()) for node in (1, 2)]
+    usual = ["SET a 1", "SET b 2", "INCR a", "RPUSH l 1", "MSET a 3 b 4", "ZINCRBY z 1 m", "GET a", "DEL a b"]
+    rare = [
+        "INCR l",
+        "del a b",
+        "SELECT 1",
+        "SET a 1 PX 9",
+        "MULTI;INCR b;EXEC",
+        "EVAL redis.call('INCR','a') 0",
+        "SADD s 1",
+    ]
+    for step in range(80):
+        for _ in range(random.randint(1, 2)):
+            lines = [
+                line
+                for each in random.choices(usual * 4 + rare, k=2)
+                for line in each.split(";") * random.randint(1, 3)
+            ]
+            start(fleet, *lines, node=random.randint(1, 3))
+        fleet.pass_time(0 if step % 10 else 100)
+        fleet.settle()
+        for recorded, world in copies:
+            assert not apply(world, drain(recorded))
+            assert state_of(world) == state_of(fleet[1])
 
 
 def test_every_command_of_redis_reaches_a_standby():

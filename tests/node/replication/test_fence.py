@@ -134,6 +134,7 @@ def test_expired_keys_are_hidden_but_kept_until_the_promotion(fleet):
     for node in fleet.worlds:
         for line in ("EXISTS a", "PFCOUNT a", "HLEN b", "EXISTS a b", "KEYS *", "RANDOMKEY"):
             assert not run(fleet, line, node=node)[0], line
+    fleet.pass_time(200)
     indexes = log_indexes(fleet)
     fleet.pass_time(300)
     assert [run(fleet, "GET a", node=node) for node in (1, 2)] == [[None]] * 2
