@@ -56,6 +56,7 @@ PREFIXES = {
     "NOSCRIPT": Explanation("The script is not cached.", "Send it with EVAL."),
     "NOTBUSY": Explanation("There is no script to kill.", "Nothing."),
     "OOM": Explanation("Memory is full, or the write or reply is too large.", "Free memory, or use smaller requests."),
+    "READONLY": Explanation("The cluster is a standby, or is fenced.", "Write to the primary cluster."),
     "OUTCAST": Explanation("A connecting peer is no longer a valid member.", "Follow the advice in that node's log."),
     "SHAREDPORT": Explanation(
         "REDRAFT FOUND or INVITE reached a port that several processes share.", "Use each process's own port."

@@ -78,6 +78,12 @@ def _msetex(context: Context, argv: list[bytes], reply: Reply) -> None:
         _string(context, [b"SET", key], reply)
 
 
+def _bitfield(context: Context, argv: list[bytes], reply: Reply) -> None:
+    """Only Redis ignores what follows a zero byte."""
+    call = argv[:2] + [word.partition(b"\0")[0] for word in argv[2:]]
+    _buffer(context).select(context.database, call == argv).append(call)
+
+
 def _deadline(context: Context, argv: list[bytes], reply: Reply) -> None:
     if (deadline_ms := context.db.deadlines.get(key := argv[1])) is None:
         context.add_effect(b"PERSIST" if key in context.db else b"DEL", key)
@@ -224,7 +230,7 @@ def _internal(names: str) -> str:
 
 
 _RULES: dict[str, Rule | Rewrite] = {
-    "append setrange setbit bitfield incr decr incrby decrby pfadd pfcount persist move": Rule.VERBATIM,
+    "append setrange setbit incr decr incrby decrby pfadd pfcount persist move": Rule.VERBATIM,
     "lpush rpush lpushx rpushx linsert lpop rpop ltrim lset sadd srem hset hmset hsetnx hdel hincrby": Rule.VERBATIM,
     "zrem zpopmin zpopmax xdel xack": Rule.VERBATIM,
     "copy restore restore-asking sort bitop pfmerge pfdebug sinterstore sunionstore sdiffstore": Rule.FINAL_STATE,
@@ -255,6 +261,7 @@ _RULES: dict[str, Rule | Rewrite] = {
     "bzmpop": partial(_zmpop, 2),
     "lmove blmove rpoplpush brpoplpush": _lmove,
     "zadd zincrby": _zadd,
+    "bitfield": _bitfield,
     "lrem": _lrem,
     "smove": _smove,
     "spop": _spop,

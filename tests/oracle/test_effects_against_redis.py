@@ -21,7 +21,9 @@ from support.world import FakeClock, World
 def essence(content, rdb_format):
     found = comparable(reduced(content, rdb_format.features), has_times=False)
     if isinstance(content, StreamContent) and rdb_format is VALKEY_9:
-        for _, _, consumers, _, _ in found[3].values():
+        for _, _, consumers, pending, _ in found[3].values():
+            # No command of Valkey can release an entry that was deleted.
+            pending[:] = [each for each in pending if each[1] != PLACEHOLDER_CONSUMER or each[0] in dict(found[0])]
             consumers[:] = [each for each in consumers if each != PLACEHOLDER_CONSUMER]
         return found[:-1]  # XDEL stands in for a trim with ACKED
     return found

@@ -153,6 +153,8 @@ class MigrateRunner:
             reads = [(b"DUMP", key) for key in streams]
             last = (await _ask(own, [(b"MULTI",), *reads, (b"DEL", *keys), (b"EXEC",)]))[-1]
             if last is not None:
+                if isinstance(last[-1], ErrorReply):  # the cluster was fenced meanwhile
+                    raise CommandError(str(last[-1]))
                 pairs = zip(streams, last[:-1], strict=True)
                 late = [(*restores[key][:3], payload) for key, payload in pairs if payload != restores[key][3]]
                 return found, refusals + (await self._resend_streams(own, migration, late) if late else [])
