@@ -97,7 +97,8 @@ def test_it_continues_at_another_node_and_a_forked_history_keeps_its_own_offsets
     assert (second.reply, second.written()) == ("+CONTINUE", ["two", "three"])
     assert second.id != first.id
     cluster.fleet.start(1)
-    assert Follower(cluster, earlier=first).written() == ["three"]
+    third = Follower(cluster, earlier=first)
+    assert (third.reply, third.written()) == ("+CONTINUE", ["three"]), third.words
     second.offset = 1
     assert Follower(cluster, earlier=second, node=3).written() == ["one", "two", "three"]
 
@@ -150,6 +151,16 @@ def test_a_replica_never_gets_a_type_that_it_may_lack(write, reason, remedy, cap
         cluster.pass_time(20_000)
     cluster(f"CONFIG SET {remedy}")
     assert Follower(cluster, earlier=replica).names() == ["k"]
+
+
+@pytest.mark.parametrize("write", ["JSON.SET k $ 1", "HSETEX k EX 99 FIELDS 1 f v"])
+def test_nor_does_it_get_one_in_a_payload(write):
+    cluster = Cluster()
+    payload = cluster(write, "DUMP k")
+    cluster("DEL k")
+    replica = Follower(cluster)
+    cluster(("RESTORE", "k", 0, payload))
+    assert (replica.written(), replica.client.closed) == ([], True)
 
 
 def test_the_snapshot_has_the_announced_format_and_keys_that_are_expired_but_not_deleted():
