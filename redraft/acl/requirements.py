@@ -14,12 +14,12 @@ READ, WRITE = 1, 2
 """Key access bits. A command that needs neither, such as EXISTS, accepts any pattern that matches its key."""
 READ_WRITE = READ | WRITE
 
+GRANTED_BY_NAME = {name: b"+" + name.encode() for name in ("sync", "psync", "redraft|stream")}
+"""A rule that replaces the access to all keys, since Redis's replication users have no key patterns."""
 READS_ALL_KEYS = frozenset(
-    {"sync", "psync", "redraft|export", "redraft|changes", "redraft|entries", "redraft|image", "redraft|image-read"}
+    {*GRANTED_BY_NAME, "redraft|export", "redraft|changes", "redraft|entries", "redraft|image", "redraft|image-read"}
 )
 """Commands that return stored values without naming their keys."""
-GRANTED_BY_NAME = {"sync": b"+sync", "psync": b"+psync"}
-"""Those for which a rule suffices, since Redis's replication users have no key patterns. A category does not."""
 WRAPPED_CALL_AT = {"redraft|once": 3}
 """Commands that execute another call, and its position. That call's requirements replace those of the keys."""
 _CHANNELS = {

@@ -11,6 +11,7 @@ import pytest
 
 from redraft import testing
 from redraft.testing import wait_until
+from redraft.testing.ports import free_port
 from support.processes import Connection, RedisServer, ReplyError, run_redraft
 from support.releases import server_program
 
@@ -105,6 +106,18 @@ def test_a_replica_with_too_few_databases_fails_at_once(server, redis, tmp_path)
     Connection(replica.port)("REPLICAOF", "127.0.0.1", server.port)
     assert replica.process.wait(SECONDS) == 1
     assert "more than 2 databases" in (tmp_path / "redis.log").read_text()
+
+
+def test_a_replica_continues_at_any_process_of_a_shared_port(start, redis):
+    start("--processes", "2", "--port", str(port := free_port(3)), ready=False).wait_printed("ready; try")
+    source = Connection(port)
+    replica = redis("valkey9", "--replicaof", "127.0.0.1", port)
+    for number in range(4):
+        source("SET", number, "v")
+        drain(source)
+        assert b"psync_replicas:1" in Connection(port)("INFO", "replication")
+        assert source("CLIENT", "KILL", "TYPE", "replica") == 1
+    assert (Connection(replica.port)("DBSIZE"), b"sync_full:1\r" in source("INFO", "stats")) == (4, True)
 
 
 def test_an_import_follows_redraft(start, tmp_path):

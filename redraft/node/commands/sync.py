@@ -12,12 +12,9 @@ from typing import Any
 from redraft.commands import parse
 from redraft.commands.errors import SYNTAX
 from redraft.commands.table import command
-from redraft.error_codes import NO_REPLICAS
 from redraft.errors import CommandError
-from redraft.levels import OUTGOING_STREAM
 from redraft.node.commands.changes import parse_cut
 from redraft.node.node import Node, SessionContext
-from redraft.node.replication.psync.handshake import PSYNC2
 from redraft.node.sessions.blocked import Blocked, WaitKind
 from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.node.sessions.sync_request import RdbContents
@@ -56,14 +53,10 @@ def _synchronize(node: Node, session: Session, since: tuple[bytes, int] | None) 
     replicas, send_local = node.replication.replicas, partial(_send_local, node, session, is_psync=since is not None)
     if session in replicas.links:
         return NO_REPLY
-    if (handshake := replicas.handshake(session)).is_rdb_only:
+    if replicas.handshake(session).is_rdb_only:
         send_local()
-    elif node.table.level >= OUTGOING_STREAM:
-        replicas.begin(session, since, send_local)
-    elif PSYNC2 in handshake.capabilities:
-        raise CommandError(NO_REPLICAS)
     else:
-        send_local()
+        replicas.begin(session, since, send_local)
     return NO_REPLY
 
 

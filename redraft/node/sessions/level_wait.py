@@ -65,7 +65,7 @@ class LevelWait:
     def check_may_wait(self, command: Command, level: int) -> None:
         """Raise CommandError unless a command above the local feature `level` should wait."""
         table = self._config.metadata
-        if not self._should_wait(command.level):
+        if not self.should_wait(command.level):
             raise errors.newer_command(command.name, command.level, level) if table.version else CommandError(NO_LEADER)
 
     def _check_options(self, session: Session, command: Command, argv: list[bytes]) -> None:
@@ -76,10 +76,11 @@ class LevelWait:
         else:
             level = option_level(command, argv)
             may_need = level > self._config.metadata.level
-        if may_need and self._should_wait(level) and not self._node.loading:
+        if may_need and self.should_wait(level) and not self._node.loading:
             raise LevelPendingError(errors.newer_option(command.name, level).text)
 
-    def _should_wait(self, level: int) -> bool:
+    def should_wait(self, level: int) -> bool:
+        """Whether this node may be about to learn that the cluster has a level."""
         return (
             self._config.metadata.may_have_level(level) or self._all_support(level)
         ) and self._timed_out_at != self._progress()

@@ -98,7 +98,7 @@ def test_it_continues_at_another_node_and_a_forked_history_keeps_its_own_offsets
     assert second.id != first.id
     cluster.fleet.start(1)
     third = Follower(cluster, earlier=first)
-    assert (third.reply, third.written()) == ("+CONTINUE", ["three"]), third.words
+    assert (third.reply, third.written()) == ("+CONTINUE", ["three"])
     second.offset = 1
     assert Follower(cluster, earlier=second, node=3).written() == ["one", "two", "three"]
 
@@ -224,3 +224,4 @@ def test_psync_must_be_granted_by_name_or_with_all_keys(rules, answer):
     cluster(f"ACL SETUSER u on >p {rules}")
     (client := cluster.fleet[1].connect()).ask("AUTH u p", "PSYNC ? -1")
     cluster.until(lambda: answer in client.raw)
+    assert str(cluster("AUTH u p", "REDRAFT STREAM x")).startswith("NOPERM")

@@ -9,25 +9,28 @@ from contextlib import closing
 
 from msgspec import structs
 
+from redraft.error_codes import NO_LEADER, NO_REPLICAS
 from redraft.errors import CommandError
 from redraft.keyspace.replication import encode
-from redraft.node.base.state import ShardState
-from redraft.node.core import NodeCore
+from redraft.levels import OUTGOING_STREAM
 from redraft.node.replication.checkpoints.rdb_records import Requirements
-from redraft.node.replication.coroutines import Task
+from redraft.node.replication.coroutines import Task, sleep
 from redraft.node.replication.psync.handshake import PSYNC2, Handshake
 from redraft.node.replication.psync.histories import Histories, History, Mark
 from redraft.node.replication.psync.link import Link, ReplicaStatus, decode_position
 from redraft.node.replication.stream.full_copy import ClusterCheckpoint, FullCopies
 from redraft.node.replication.stream.source import StreamSource
+from redraft.node.services import NodeServices
 from redraft.node.sessions.blocked import Blocked, WaitKind
+from redraft.node.sessions.level_wait import TIMEOUT_MS
 from redraft.node.sessions.session import NO_REPLY, ReplyMode, Session
 from redraft.node.sessions.sync_request import REPLICA
+from redraft.node.shards.context import ShardContext
 from redraft.rdb.formats import Feature
 
 log = logging.getLogger("redraft.replication")
 
-ID_BYTES = 40
+ID_BYTES, LEVEL_POLL_MS = 40, 50
 REFUSAL_MS, REFUSAL_FACTOR = 10_000, 10
 """A refused replica asks every second. The data is examined again only after this time, plus a multiple of how long
 that took."""
@@ -36,7 +39,7 @@ that took."""
 class Replicas:
     """The followers that are connected to this node. They count toward no quorum and no WAIT."""
 
-    def __init__(self, node: NodeCore[ShardState], source: StreamSource, copies: FullCopies) -> None:
+    def __init__(self, node: NodeServices[ShardContext], source: StreamSource, copies: FullCopies) -> None:
         self._node, self._source, self._copies = node, source, copies
         self.histories = Histories(node)
         self._handshakes: dict[Session, Handshake] = {}
@@ -93,7 +96,7 @@ class Replicas:
 
     async def _serve(self, link: Link, since: tuple[bytes, int] | None, send_local: Callable[[], None]) -> None:
         try:
-            await link.with_newlines(self._source.ensure_recording())
+            await link.with_newlines(self._ensure_stream())
         except CommandError as error:
             if PSYNC2 in link.handshake.capabilities:
                 raise
@@ -108,6 +111,17 @@ class Replicas:
                 self._accept(link, b"+FULLRESYNC %s %d\r\n" % (history.id, history.first_offset))
                 await link.send_snapshot(history, checkpoint)
         await link.stream()
+
+    async def _ensure_stream(self) -> None:
+        """A node that has just started may not know the feature level yet."""
+        node, until_ms = self._node, self._node.monotonic_ms() + TIMEOUT_MS
+        while node.table.level < OUTGOING_STREAM:
+            if not node.policy.level_wait.should_wait(OUTGOING_STREAM):
+                raise CommandError(NO_REPLICAS)
+            if node.monotonic_ms() >= until_ms:
+                raise CommandError(NO_LEADER)
+            await sleep(node, LEVEL_POLL_MS)
+        await self._source.ensure_recording()
 
     def _accept(self, link: Link, reply: bytes) -> None:
         if link.is_psync:
