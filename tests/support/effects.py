@@ -17,6 +17,7 @@ from redraft.commands.dump_contents import content_of
 from redraft.keyspace.replication import Effects
 from redraft.node.replication.coroutines import Task
 from redraft.rdb import contents
+from redraft.shard.entry import pack
 from redraft.shard.interceptors import pack_calls
 from support.fleet import Fleet
 from support.world import World
@@ -93,7 +94,7 @@ def random_writes(world: World, family: str, seed: int, rounds: int) -> Iterator
                     some += [(b"RENAME", key, other), (b"COPY", other, key)]
                 case 6:
                     some = some[:1] * 3
-            client.send(pack_calls(some))
+            client.send(b"".join(map(pack, some)))
             world.settle()
             client.replies()
             client = world.connect() if client.session.blocked else client
