@@ -46,6 +46,9 @@ FAULTS: dict[str, Series] = {
     "RedraftCorruption": {"redraft_corruptions_total": ("0x20", "0x10 1x10")},
     "RedraftDiskSlow": slow("fsync"),
     "RedraftArchiveFailing": {"redraft_archive_failing": RISES},
+    "RedraftStandbyBehind": {"redraft_standby_lag_seconds": ("1x20", "0+60x20")},
+    "RedraftStandbyDisconnected": {'redraft_standby_state state="disconnected"': RISES},
+    "RedraftFenced": {'redraft_standby_role role="fenced"': RISES},
     "RedraftMemoryNearlyFull": {
         'redraft_shard_memory_bytes shard="1"': ("95x20", "95x20"),
         "redraft_memory_limit_bytes": ("0x20", "100x20"),

@@ -101,6 +101,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot archive the log"
 
+      - alert: RedraftStandbyBehind
+        expr: min by (cluster, namespace, job) (redraft_standby_lag_seconds) > 30
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby is {{ $value | humanizeDuration }} behind its source"
+
+      - alert: RedraftStandbyDisconnected
+        expr: min by (cluster, namespace, job) (sum without (state) (redraft_standby_state{state=~"connecting|disconnected|detached"})) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby is not following its source"
+
+      - alert: RedraftFenced
+        expr: min by (cluster, namespace, job) (redraft_standby_role{role="fenced"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster is fenced: it refuses writes and follows no other"
+
       - alert: RedraftMemoryNearlyFull
         expr: sum by (cluster, namespace, job, instance) (redraft_shard_memory_bytes) / max by (cluster, namespace, job, instance) (redraft_memory_limit_bytes > 0) > 0.9
         for: 5m

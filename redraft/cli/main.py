@@ -42,6 +42,8 @@ usage: redraft COMMAND [ARGUMENT ...]
   redraft export --rdb FILE                           export all data to an RDB file
   redraft backup --to DIR [--follow]                  take a backup; archive the log for point-in-time restore
   redraft restore --from DIR --dir NEW [--at TIME]    create a cluster from a backup
+  redraft standby follow | status | switchover | promote | rejoin
+                                                      keep a live copy in another cluster, and fail over to it
   redraft changes SHARD [--from INDEX] [--follow]     print a shard's committed writes in order
   redraft log dump DIR                                print a stopped node's Raft log
   redraft image dump DIR                              print a stopped node's on-disk keys

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from redraft.cluster.live_copies import Replication
 from redraft.common.request_latency import LatencySummary
 from redraft.ids import GroupId, NodeId
 from redraft.raft.messages import ConfState
@@ -116,6 +117,7 @@ class NodeReport(msgspec.Struct, frozen=True, rename="kebab"):
     """A gateway's `settings`, as CONFIG GET shows them."""
     gateways: list[NodeReport] = []
     """The reports of a member's gateways, if it has asked them. A silent one has only an id and a host."""
+    replication: Replication = Replication()
 
     def reachable(self) -> set[NodeId]:
         """Return this node and the peers that it reaches."""

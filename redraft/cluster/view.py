@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from redraft.cluster.descriptions import format_slots
+from redraft.cluster.live_copies import Replication
 from redraft.cluster.reports import MemberStatus, NodeReport, NodeUsage
 from redraft.common.request_latency import LatencySummary
 from redraft.ids import GroupId, NodeId
@@ -147,6 +148,7 @@ class ClusterView(msgspec.Struct, frozen=True, rename="kebab"):
     notes: list[str] = []
     """What adding nodes would not solve."""
     gateways: list[GatewaySummary] = []
+    replication: Replication = Replication()
 
 
 decode_view = msgspec.json.Decoder(ClusterView).decode

@@ -13,6 +13,7 @@ from msgspec import structs
 
 from redraft.cluster.agreement import gateway_reports, own_warnings, secret_warnings, setting_differences
 from redraft.cluster.capacity import growth_notes, tolerated_failures
+from redraft.cluster.live_copies import combine
 from redraft.cluster.reports import DISK, MemberStatus, NodeReport, ReplicaReport, ShardReport
 from redraft.cluster.view import (
     ClusterView,
@@ -51,13 +52,14 @@ def assemble_view(origin: NodeId, reports: Mapping[NodeId, NodeReport], presumed
     zones = max((report.zones for report in reports.values()), key=len)  # older versions report none
     gateways = gateway_reports(reports.values())
     everyone = [reports[each] for each in sorted(reports) if not is_gateway(each)] + gateways
+    replication = combine(each.replication for each in everyone or reports.values())
     return ClusterView(
         origin=origin,
         serves=all(shard.leader for shard in shards if shard.slots),
         unavailable=[shard.id for shard in shards if not shard.leader],
         under_replicated=under_replicated,
         restorable_until_ms=max(report.restorable_until_ms for report in reports.values()) or None,
-        problems=problems,
+        problems=problems + replication.problems(),
         nodes=nodes,
         shards=shards,
         warnings=[
@@ -70,6 +72,7 @@ def assemble_view(origin: NodeId, reports: Mapping[NodeId, NodeReport], presumed
         gateway_latency={each.id: each.usage.latency for each in gateways if each.usage},
         tolerated_failures=tolerated_failures(shards, nodes),
         notes=[*growth_notes(reports[origin], len(nodes), zones)],
+        replication=replication,
     )
 
 

@@ -13,6 +13,7 @@ log/              the Raft logs of all groups
 log.aside-1/      a log store being rebuilt, or the corrupt one it replaced (see `log_store`)
 shard-1/image/    the image of shard 1
 shard-1/indexes/  its saved search indexes, which are rebuilt if missing (see `node.replica.saved_indexes`)
+shard-1/effects/  its recent writes, for standbys and Redis replicas (see `node.replication.stream.effect_log`)
 ```
 """
 

@@ -91,6 +91,7 @@ def test_every_command_is_in_the_help(redraft: Callable[..., Any]) -> None:
 VERBS = {
     "config": ["get", "set"],
     "cluster": ["create"],
+    "standby": ["follow", "status", "switchover", "promote", "rejoin"],
     "check": ["perf"],
     "log": ["dump"],
     "image": ["dump"],

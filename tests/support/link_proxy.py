@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import socket
 import threading
+import time
+from collections.abc import Iterator
 from contextlib import suppress
+from queue import SimpleQueue
 
 
 class LinkProxy:
     """Passes connections to a port, unless it is told to `close` or to `drop` them silently."""
 
-    def __init__(self, target_port: int) -> None:
+    def __init__(self, target_port: int, delay_seconds: float = 0) -> None:
+        """The delay applies to each direction, and does not limit the bandwidth."""
+        self._delay_seconds = delay_seconds
         self._target = ("127.0.0.1", target_port)
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port = self._listener.getsockname()[1]
@@ -58,11 +63,31 @@ class LinkProxy:
 
     def _copy(self, source: socket.socket, sink: socket.socket) -> None:
         with suppress(OSError):
-            while data := source.recv(1 << 16):
+            for data in _delayed(source, self._delay_seconds) if self._delay_seconds else _received(source):
                 if self._mode == "pass" and source not in self._silent:
                     sink.sendall(data)
         if self._mode == "pass" and source not in self._silent:
             _shut_down(source, sink)
+
+
+def _received(source: socket.socket) -> Iterator[bytes]:
+    with suppress(OSError):
+        while data := source.recv(1 << 16):
+            yield data
+
+
+def _delayed(source: socket.socket, seconds: float) -> Iterator[bytes]:
+    queue: SimpleQueue[tuple[float, bytes] | None] = SimpleQueue()
+
+    def receive() -> None:
+        for data in _received(source):
+            queue.put((time.monotonic() + seconds, data))
+        queue.put(None)
+
+    threading.Thread(target=receive, daemon=True).start()
+    for due, data in iter(queue.get, None):
+        time.sleep(max(0, due - time.monotonic()))
+        yield data
 
 
 def _shut_down(*sockets: socket.socket) -> None:

@@ -28,6 +28,7 @@ SUBCOMMANDS = {
     "field-expiry": "latency while a million expired hash fields are reclaimed",
     "channels": "Pub/Sub fan-out",
     "transactions": "cross-shard transactions and ordered pipelines, against their single-shard forms",
+    "standby": "a standby's lag, and its source's CPU compared with a cluster that has none",
     "moves": "slot migration, shard split and merge",
     "idle": "idle CPU and memory; wake-up and failover of quiesced shards",
     "errors": "CPU cost of invalid and inline commands",

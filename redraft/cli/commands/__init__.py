@@ -8,6 +8,7 @@ MODULES = {
     "changes": "changes",
     "backup": "backup",
     "restore": "restore",
+    "standby": "standby",
     "cluster": "create",
     "server": "server",
     "local": "local",

@@ -22,6 +22,7 @@ from redraft.cli.common.client import (
 )
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.survey import read_overview
+from redraft.cluster.live_copies import PRIMARY
 from redraft.cluster.view_assembly import describe_unavailable
 from redraft.errors import EXIT_UNREACHABLE, UserError
 from redraft.resp.client import ErrorReply
@@ -59,6 +60,8 @@ def run(words: list[str]) -> int:
     if view is not None and any(shard.slots and not shard.has_quorum for shard in view.shards):
         # The random keys could miss these shards.
         raise UserError(f"{'; '.join(describe_unavailable(view.shards))}; see redraft status")
+    if view is not None and view.replication.role != PRIMARY:
+        raise UserError(f"this check writes, so run it at the primary; this cluster's role is {view.replication.role}")
     one = _writes(connector, 1, min(1.0, options.seconds / 3))
     many = _writes(connector, options.clients, options.seconds)
     alone_ms, p50_ms = statistics.median(one), statistics.median(many)

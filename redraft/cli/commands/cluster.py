@@ -62,11 +62,12 @@ from redraft.cli.common.health_check import (
     check_node,
     describe_capacity,
     members,
+    replication_fields,
     shard_rows,
 )
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.survey import peer_connector, read_overview
-from redraft.cli.common.tables import format_cell, format_gateways, format_table, size
+from redraft.cli.common.tables import format_cell, format_gateways, format_replication, format_table, size
 from redraft.cli.common.versions import (
     is_unsupported,
     read_table,
@@ -76,6 +77,7 @@ from redraft.cli.common.versions import (
 )
 from redraft.cluster.advice import advise
 from redraft.cluster.capacity import describe_tolerance
+from redraft.cluster.live_copies import Replication
 from redraft.cluster.view import name_shards
 from redraft.error_codes import NO_QUORUM
 from redraft.errors import EXIT_UNKNOWN_OUTCOME, EXIT_UNREACHABLE, MESSAGE_SEPARATOR, UserError
@@ -323,6 +325,7 @@ def _status(seen: HealthReport) -> dict[str, Any]:
         "under-replicated": view.under_replicated,
         "advice": advise(view),
         **capacity_fields(view),
+        **replication_fields(seen.replication),
     }
 
 
@@ -384,6 +387,7 @@ def _check_cluster(node: NodeClient, tls: Tls | None) -> HealthReport:
 
 def _health(options: argparse.Namespace, tls: Tls | None) -> int:
     """Print the cluster's health and return the matching exit status."""
+    replication = Replication()
     try:
         with hide_unresolved():
             node = connect_any(options.node_address, credentials_of(options), tls)
@@ -394,7 +398,7 @@ def _health(options: argparse.Namespace, tls: Tls | None) -> int:
                 else _check_cluster(node, tls)
             )
         nodes, state, problems, line = seen.nodes, seen.state, seen.problems, seen.status_line()
-        warnings, leader, view = seen.warnings, seen.leader(), seen.view
+        warnings, leader, view, replication = seen.warnings, seen.leader(), seen.view, seen.replication
     except UserError as error:
         if error.exit_code != EXIT_UNREACHABLE:
             raise
@@ -403,7 +407,7 @@ def _health(options: argparse.Namespace, tls: Tls | None) -> int:
     if options.json:
         answer = len([row for row in nodes if row["answers"]])
         report = {"health": state, "leader-id": leader, "nodes": len(nodes), "answer": answer, "wrong": problems}
-        print(json.dumps({**report, "warnings": warnings, **capacity_fields(view)}))
+        print(json.dumps({**report, "warnings": warnings, **capacity_fields(view), **replication_fields(replication)}))
     else:
         print(line)
     return STATUSES[state]
@@ -429,6 +433,8 @@ def _print_status(answer: dict[str, Any]) -> None:
     _print_table(answer["nodes"])
     for line in format_gateways(answer["gateways"]):
         print(line)
+    if "replication" in answer:
+        print(*format_replication(msgspec.convert(answer["replication"], Replication)), sep="\n")
     if answer["shard-count"] > 1:
         counts = [
             f"{len(answer[key])} {key}" + (f" ({name_shards(answer[key])})" if answer[key] else "")

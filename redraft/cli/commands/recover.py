@@ -31,6 +31,7 @@ from redraft.server.recovery.force_new_cluster import (
 )
 from redraft.server.recovery.logins import describe_logins, merged_access, possible_logins
 from redraft.server.recovery.restore import require_empty, table_after
+from redraft.server.recovery.role import describe_role
 from redraft.server.startup.access_file import read_access, write_access
 from redraft.server.store.image_state import is_intact
 from redraft.server.store.shard_storage import open_shard, shard_groups
@@ -120,9 +121,9 @@ def _merge(paths: list[Path], new: Path, *, yes: bool) -> int:
         lost = _slots_of(chosen[METADATA_GROUP].store, {*map(GroupId, range(1, count + 1))} - chosen.keys())
         logins = possible_logins(metadata, access_state)
     print(*describe_logins(logins), sep="\n")
-    if not all(image.is_whole for image in images.values()):
+    if not (is_whole := all(image.is_whole for image in images.values())):
         print(_repair_first(new))
-    print(*after_recovery(str(new), lost), sep="\n")
+    print(*after_recovery(str(new), lost), *(describe_role(new) if is_whole else ()), sep="\n")
     return 0
 
 
@@ -184,6 +185,8 @@ def _recover(path: Path, *, yes: bool) -> int:
         if damaged:
             print(_repair_first(path))
         print(*after_recovery(str(path), _slots_of(store, elsewhere)), sep="\n")
+    for line in () if damaged else describe_role(path):
+        print(line)
     return 0
 
 

@@ -40,6 +40,7 @@ from redraft.node.commands.moves import read_slots
 from redraft.raft.messages import Entry
 from redraft.server.recovery.logins import describe_logins, names_of, possible_logins
 from redraft.server.recovery.restore import RestoredShard, require_empty, restore
+from redraft.server.recovery.role import describe_role
 from redraft.slots import SlotRanges
 
 _INTO_ONLY = ("db", "match", "slots", "existing", "user", "password", "tls", "cacert", "cert", "key")
@@ -107,6 +108,8 @@ def run(words: list[str]) -> int:
             parser.error("--dir takes a directory, not a URL; use --into for a running cluster")
         result, lines = _restore(options, Path(options.dir), dry_run=options.dry_run)
         lines += ["dry run: nothing was written"] if options.dry_run else after_recovery(options.dir, {})
+        if not options.dry_run and (steps := describe_role(Path(options.dir))):
+            result["read-only"], lines = True, lines + steps
         print(json.dumps(result) if options.json else "\n".join(lines))
         return 0
     connector = Connector(options.into, credentials_of(options), tls_of(parser, options))

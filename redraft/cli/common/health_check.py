@@ -9,10 +9,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+import msgspec
+
 from redraft.cli.common.client import NodeClient, RefusedError, pairs
 from redraft.cli.common.survey import Connect, Probe, Survey, best_view, read_report, survey
 from redraft.cli.common.versions import Row, read_shards
 from redraft.cluster.capacity import describe_tolerance
+from redraft.cluster.live_copies import Replication
 from redraft.cluster.reports import MemberStatus
 from redraft.cluster.view import ClusterView, NodeSummary
 from redraft.cluster.view_assembly import (
@@ -48,6 +51,7 @@ class HealthReport(NamedTuple):
     """None if only the queried node was checked."""
     warnings: Sequence[str] = ()
     """What needs attention but does not degrade the cluster."""
+    replication: Replication = Replication()
 
     def leader(self) -> int | None:
         """The leader of the Raft group that includes all nodes, or that of a single shard which some nodes lack."""
@@ -58,7 +62,8 @@ class HealthReport(NamedTuple):
     def status_line(self) -> str:
         """A one-line summary, including warnings."""
         capacity = [] if self.view is None or self.state == NO_LEADER else describe_capacity(self.view)
-        return "; warning: ".join(["; ".join([self._summary(), *capacity]), *self.warnings])
+        parts = filter(None, [self._summary(), self.replication.describe(), *capacity])
+        return "; warning: ".join(["; ".join(parts), *self.warnings])
 
     def _summary(self) -> str:
         if self.problems:
@@ -85,6 +90,11 @@ def describe_capacity(view: ClusterView) -> list[str]:
 def capacity_fields(view: ClusterView | None) -> Row:
     """The same for JSON."""
     return {"tolerated-failures": view and view.tolerated_failures, "notes": view.notes if view else []}
+
+
+def replication_fields(replication: Replication) -> Row:
+    """The JSON field of a cluster that has ever had a source or a follower."""
+    return {"replication": msgspec.to_builtins(replication)} if replication.version else {}
 
 
 def members(node: NodeClient, connect: Connect) -> tuple[list[Row], bool]:
@@ -120,12 +130,15 @@ def check_cluster(node: NodeClient, connect: Connect) -> HealthReport:
         problems.append(f"the log is not archived: the metadata {cause}")
     if problem := found.probes[view.origin].status.get("gateway-problem"):
         problems.append(f"the queried gateway is not ready: {problem}")
+    problems += view.replication.problems()
     leaderless = [*describe_unavailable(view.shards)] if len(view.shards) > 1 or has_leader else []
     if not (has_leader or leaderless):
         leaderless = [_no_leader_reason(rows, found)]
     state = NO_LEADER if leaderless else DEGRADED if problems else HEALTHY
     warnings = _warnings(statuses) + view.warnings
-    return HealthReport(found.probes[view.origin].status, rows, state, leaderless + problems, view, warnings)
+    return HealthReport(
+        found.probes[view.origin].status, rows, state, leaderless + problems, view, warnings, view.replication
+    )
 
 
 def _warnings(statuses: list[Row]) -> list[str]:
@@ -152,12 +165,15 @@ def check_node(node: NodeClient, *, needs_all_shards: bool = True) -> HealthRepo
     """Check a single node, using no command that it would forward. It can be healthy without its peers or a leader."""
     here = pairs(node("REDRAFT", "STATUS"))
     if (problem := here.get("gateway-problem")) is not None:  # a gateway is of no use without the leaders
-        warnings = []
+        warnings, replication = [], Replication()
         with suppress(RefusedError):  # a probe's user may have no other rights
-            warnings = read_report(node, here).warnings
+            report = read_report(node, here)
+            warnings, replication = report.warnings + report.replication.problems(), report.replication
         if problem and (needs_all_shards or here.get("gateway-outage", problem)):
-            return HealthReport(here, [], NO_LEADER, [problem], warnings=warnings)
-        return HealthReport(here, [], HEALTHY, [], warnings=([problem] if problem else []) + warnings)
+            return HealthReport(here, [], NO_LEADER, [problem], warnings=warnings, replication=replication)
+        return HealthReport(
+            here, [], HEALTHY, [], warnings=([problem] if problem else []) + warnings, replication=replication
+        )
     report = read_report(node, here)
     member = next((each for each in report.members if each.id == here["node-id"]), None)
     if member is None:
@@ -165,8 +181,10 @@ def check_node(node: NodeClient, *, needs_all_shards: bool = True) -> HealthRepo
         return HealthReport(here, [], DEGRADED, [problem])
     problems = _node_problems(member, Probe(here), has_leader=False)
     state = DEGRADED if problems else HEALTHY
-    warnings = [*_external_problems(member, here), *_warnings([here]), *report.warnings]
-    return HealthReport(here, [_row(member, Probe(here))], state, problems, warnings=warnings)
+    warnings = [*_external_problems(member, here), *_warnings([here]), *report.warnings, *report.replication.problems()]
+    return HealthReport(
+        here, [_row(member, Probe(here))], state, problems, warnings=warnings, replication=report.replication
+    )
 
 
 def _external_problems(member: MemberStatus, status: Row) -> list[str]:

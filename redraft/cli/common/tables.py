@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
+
+from redraft.cluster.live_copies import NONE, PRIMARY, Replication
+
 
 def format_cell(value: Any) -> str:
     """Format a table cell.
@@ -46,3 +50,13 @@ def format_gateways(gateways: list[dict[str, Any]]) -> list[str]:
     return format_table(
         [{"gateway": each["address"], "version": each["version"], "clients": each["clients"]} for each in gateways]
     )
+
+
+def format_replication(report: Replication) -> list[str]:
+    """A cluster's role, and the table of its followers."""
+    lines = [f"role: {PRIMARY if (report.role, report.state) == (PRIMARY, NONE) else report.describe()}"]
+    if report.failure:
+        lines.append(f"the last switchover was abandoned: {report.failure}")
+    if report.retained_bytes:
+        lines.append(f"writes retained for followers: up to {size(report.retained_bytes)} per node")
+    return lines + format_table(msgspec.to_builtins(report.followers))

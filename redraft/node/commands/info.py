@@ -18,6 +18,7 @@ from typing import Any
 import msgspec
 
 from redraft import __version__
+from redraft.cluster.live_copies import Replication, combine
 from redraft.commands.table import command
 from redraft.node.admission.redirect import host_and_port, server_mode
 from redraft.node.admission.standalone import is_cluster_enabled
@@ -43,6 +44,7 @@ from redraft.node.status.info_merge import (
 )
 from redraft.node.status.memory_fields import DERIVED, derive_fields
 from redraft.node.status.modules import modules_section, search_section
+from redraft.node.status.standby import replication_report, standby_section
 from redraft.node.status.transactions import transactions_section
 from redraft.resp.reply import Verbatim
 
@@ -432,6 +434,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Node], Lines]]] = {
     "storage": ("Storage", info_sections.storage),
     "transactions": ("Transactions", transactions_section),
     "search": ("Search", search_section),
+    "standby": ("Standby", lambda node: standby_section(replication_report(node))),
 }
 
 
@@ -443,6 +446,7 @@ class _ProcessReport(msgspec.Struct, frozen=True, array_like=True):
     errors: dict[str, int]
     replicas: list[ReplicaKeys]
     followers: list[ReplicaStatus] = []
+    replication: Replication = Replication()
 
 
 @node_operation("info", list[str], _ProcessReport)
@@ -458,6 +462,7 @@ def _process_report(node: Node, wanted: list[str]) -> _ProcessReport:
         dict(errors),
         replica_keys(node) if {"keyspace", "stats"} & {*wanted} else [],
         node.replication.replicas.statuses(),
+        replication=replication_report(node),
     )
 
 
@@ -494,6 +499,7 @@ _COMBINED: dict[str, Callable[[Node, list[_ProcessReport]], Lines]] = {
     **{name: partial(_combine_fields, name) for name in _FIELDWISE},
     "memory": lambda node, reports: derive_fields(_combine_fields("memory", node, reports)),
     "stats": _combine_stats,
+    "standby": lambda node, reports: standby_section(combine(each.replication for each in reports)),
     "commandstats": lambda node, reports: commandstats(merge_counts(each.commands for each in reports)),
     "errorstats": lambda node, reports: _errorstats(sum((Counter(each.errors) for each in reports), Counter())),
     "latencystats": lambda node, reports: _latencystats(node, merge_counts(each.commands for each in reports)),

@@ -31,6 +31,13 @@ def _maybe_key(argv: list[bytes]) -> bytes | None:
     return argv[2 if argv[0] in (b"XGROUP", b"REDRAFT") else 1]
 
 
+def keys_of_effect(argv: list[bytes]) -> list[bytes]:
+    """The keys that an effect names."""
+    if argv[0] in _KEY_STEPS or argv[0] == b"RENAME":
+        return argv[1 :: _KEY_STEPS.get(argv[0], 1)]
+    return [] if (key := _maybe_key(argv)) is None else [key]
+
+
 def _spans_shards(argv: list[bytes], owners: Sequence[int]) -> bool:
     return argv[0] == b"RENAME" and owners[key_slot(argv[1])] != owners[key_slot(argv[2])]
 

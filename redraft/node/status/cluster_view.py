@@ -25,6 +25,7 @@ from redraft.node.node import Node
 from redraft.node.shards.context import ShardContext
 from redraft.node.status.members import member_statuses, peer_positions
 from redraft.node.status.readiness import FREE_PERCENT, indexing_problem
+from redraft.node.status.standby import replication_report
 from redraft.node.status.transactions import MAX_UNDECIDED_MS, oldest_undecided_ms
 from redraft.node.transport.queries import QueryKind
 
@@ -126,6 +127,7 @@ def _process_report(node: Node) -> NodeReport:
         key_ids=node.cluster.key_ids(),
         address=node.network.members.own_address if node.is_gateway else "",
         shown_settings=dict(node.settings.get(map(str.encode, shared))) if node.is_gateway else {},
+        replication=replication_report(node),
     )
 
 

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 
 from redraft import __version__
+from redraft.cluster.live_copies import FOLLOWER_KINDS, ROLES, STATES, Replication
 from redraft.cluster.reports import SLOW_CAUSES, STALL_CAUSES
 from redraft.common.metric import COUNTER, GAUGE, HISTOGRAM, Family, Metric, Samples, histogram
 from redraft.common.request_latency import STAGES
@@ -24,6 +25,7 @@ from redraft.node.stats.command_stats import called, public
 from redraft.node.status import totals, value_cache
 from redraft.node.status.members import peer_positions
 from redraft.node.status.readiness import local_lag, reaches_leader, why_not_ready
+from redraft.node.status.standby import replication_report
 from redraft.node.status.transactions import oldest_undecided_ms
 
 SHARDS_PER_CHUNK = 25
@@ -179,6 +181,24 @@ def _certificate_expiries(node: Node) -> Samples:
 def _certificates_expiring(node: Node) -> Samples:
     now = node.clock.now_ms() / 1000
     return [((name,), any(each.is_expiring(now) for each in periods)) for name, periods in node.certificates().items()]
+
+
+def _at_standby(
+    name: str, text: str, read: Callable[[Replication], float | None]
+) -> tuple[Metric, Callable[[Node], Samples]]:
+    def samples(node: Node) -> Samples:
+        return [] if (value := read(replication_report(node))) is None else [(_NO_LABELS, value)]
+
+    return Metric(name, GAUGE, text), samples
+
+
+def _one_of(choices: Sequence[str], current: str) -> Samples:
+    return [((each,), each == current) for each in choices]
+
+
+def _followers(node: Node) -> Samples:
+    kinds = Counter(each.kind for each in replication_report(node).followers)
+    return [((kind,), kinds[kind]) for kind in FOLLOWER_KINDS]
 
 
 def _last_pause_seconds(node: Node) -> float:
@@ -337,6 +357,19 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
         lambda node: node.transactions.statistics.recoveries),
     _scalar("redraft_cross_shard_oldest_undecided_seconds", GAUGE, "Age of the oldest undecided transaction, or 0.",
         lambda node: oldest_undecided_ms(node) / 1000),
+
+    (Metric("redraft_standby_role", GAUGE, "1 for the cluster's role: primary, fenced or standby.", ("role",)),
+     lambda node: _one_of(ROLES, replication_report(node).role)),
+    (Metric("redraft_standby_state", GAUGE, "1 for the state that redraft standby status shows.", ("state",)),
+     lambda node: _one_of(STATES, replication_report(node).state)),
+    _at_standby("redraft_standby_lag_seconds", "At a standby with a whole copy: the age of its data.",
+        lambda report: report.lag_seconds),
+    _at_standby("redraft_standby_lag_bytes", "Size of the writes that a standby lacked at its source's last answer.",
+        lambda report: report.lag_bytes),
+    (Metric("redraft_outgoing_followers", GAUGE, "Standbys and Redis replicas that this node serves.", ("kind",)),
+     _followers),
+    _scalar("redraft_outgoing_retained_bytes", GAUGE, "Size of the writes kept for standbys and Redis replicas.",
+        lambda node: node.replication.source.effects.retained_bytes()),
 )  # fmt: skip
 """The node-level metrics, each with its reader."""
 

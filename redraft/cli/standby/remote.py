@@ -1,0 +1,92 @@
+"""One of the two clusters, as the command line reaches it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, TypeVar
+
+import msgspec
+
+from redraft.cli.common.client import TIMEOUT_SECONDS, Connector, Credentials, NodeClient, RefusedError, Tls
+from redraft.cli.common.versions import is_unsupported
+from redraft.cluster.live_copies import Replication
+from redraft.cluster.view import decode_view
+from redraft.common.addresses import parse_endpoints
+from redraft.errors import EXIT_REFUSED, EXIT_UNKNOWN_OUTCOME, EXIT_UNREACHABLE, UserError
+from redraft.keyspace.replication import encode
+from redraft.levels import OUTGOING_STREAM
+from redraft.node.replication.stream.messages import Describe, Description, Request
+
+T = TypeVar("T")
+_TRANSIENT = ("CLUSTERDOWN", "TRYAGAIN", "LOADING", "UNKNOWN")
+
+
+def is_transient(error: UserError) -> bool:
+    """Whether the same request may succeed later."""
+    return error.exit_code == EXIT_UNREACHABLE or str(error).startswith(_TRANSIENT)
+
+
+class Remote:
+    """It connects when needed, and after a failure also to another node."""
+
+    def __init__(self, addresses: str, credentials: Credentials, tls: Tls | None) -> None:
+        self.addresses, self.credentials, self.tls = addresses, credentials, tls
+        self.timeout_seconds = TIMEOUT_SECONDS
+        self._connector = Connector(addresses, credentials, tls)
+        self._node: NodeClient | None = None
+
+    def other(self, addresses: Sequence[str], tls: Tls) -> Remote:
+        """Another cluster, with this one's credentials unless a URL has some. `tls` is for rediss:// addresses."""
+        endpoints = parse_endpoints(",".join(dict.fromkeys(addresses)))
+        given = [Credentials(*each.credentials()) for each in endpoints if each.password]
+        listed = ",".join(each.address for each in endpoints)
+        return Remote(listed, given[0] if given else self.credentials, tls if endpoints[0].tls else None)
+
+    def _connected(self) -> NodeClient:
+        if self._node is None:
+            self._node = self._connector()
+            self._node.wait(self.timeout_seconds)
+            self.credentials = self._node.credentials
+        return self._node
+
+    def _call(self, *words: str | bytes) -> Any:
+        try:
+            return self._connected()("REDRAFT", *words)
+        except UserError as error:
+            if is_transient(error):
+                self.close()
+                first, *others = self._connector.addresses.split(",")
+                self._connector.addresses = ",".join([*others, first])
+            elif is_unsupported(error):
+                text = f"{self.addresses} needs feature level {OUTGOING_STREAM}: upgrade all of its nodes"
+                raise RefusedError(text, exit_code=EXIT_REFUSED) from error
+            raise
+
+    def change(self, *words: str) -> Any:
+        """Send REDRAFT STANDBY. Raises UserError."""
+        self._connected()
+        try:
+            return self._call("STANDBY", *words)
+        except UserError as error:
+            if is_transient(error):
+                text = f"{error}; the change may have been made, and the command is safe to repeat"
+                raise UserError(text, exit_code=EXIT_UNKNOWN_OUTCOME) from error
+            raise RefusedError(str(error).removeprefix("ERR "), exit_code=error.exit_code) from error
+
+    def ask(self, request: Request, answer: type[T]) -> T:
+        """Send REDRAFT STREAM. Raises UserError."""
+        return msgspec.msgpack.decode(self._call("STREAM", encode(request)), type=answer)
+
+    def describe(self) -> Description:
+        """Its current state, which needs the leaders of all shards. Raises UserError."""
+        return self.ask(Describe(), Description)
+
+    def report(self) -> Replication:
+        """What its nodes know, also without a leader. Raises UserError."""
+        return decode_view(self._call("OVERVIEW")).replication
+
+    def close(self) -> None:
+        """Disconnect."""
+        if self._node is not None:
+            self._node.close()
+            self._node = None
