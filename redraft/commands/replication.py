@@ -6,6 +6,7 @@ from functools import partial
 
 import msgspec
 
+import redraft.commands.internal  # noqa: F401 - declares the container
 from redraft.commands import errors, parse
 from redraft.commands.command import Command
 from redraft.commands.context import Context

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+import redraft.commands.internal  # noqa: F401 - declares the container
 from redraft.commands import parse
 from redraft.commands.context import Context
 from redraft.commands.dump_contents import content_of

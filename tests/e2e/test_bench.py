@@ -168,3 +168,12 @@ def test_aliases_and_flags_select_the_subcommand(command: str, subcommand: str) 
     script, *arguments = command.split()
     argv = [sys.executable, BENCH.with_name(script), *arguments, "--help"]
     assert subprocess.check_output(argv, text=True, timeout=RUN_SECONDS).startswith(f"usage: tools/bench {subcommand} ")
+
+
+def test_standby_benchmark_reports_a_lag_that_includes_the_delay(tmp_path: Path) -> None:
+    written = tmp_path / "standby.json"
+    options = ["--nodes=1", "--rounds=1", "--seconds=0.3", "--json", written]
+    subprocess.run([sys.executable, BENCH, "standby", *options], check=True, timeout=RUN_SECONDS)
+    found = json.loads(written.read_text())
+    assert found["cpu_ratio"] == found["followed_cpu_us"] / found["alone_cpu_us"]
+    assert found["lag_p50_s"] >= 0.04

@@ -20,7 +20,7 @@ from redraft.node.replication.division import keys_of_effect
 from redraft.node.replication.stream.messages import Changes, Read
 from redraft.node.replication.stream.reader import GAP_WAIT_MS
 from redraft.node.replication.stream.records import GONE, Batch
-from redraft.rdb.formats import REDIS_8
+from redraft.rdb.formats import REDIS_8_8
 from redraft.shard.redis_effects import for_redis
 from redraft.shard.source_effects import unpack_calls
 
@@ -52,7 +52,8 @@ class LostWrites:
         if not self.count:
             yield "the new primary has all of its writes"
             return
-        yield f"the new primary lacks {counted(self.count, 'write')}, from {' to '.join(map(format_time, self.times_ms))}"
+        period = " to ".join(map(format_time, self.times_ms))
+        yield f"the new primary lacks {counted(self.count, 'write')}, from {period}"
         if self.keys:
             yield f"their keys include: {words([*self.keys])}"
         if self.index_changes:
@@ -87,7 +88,7 @@ def maybe_lost_writes(fenced: Remote, start: Position, save: Path | None, progre
             for batch in _batches(fenced, start):
                 lost.add(batch)
                 if file is not None:
-                    file.write(for_redis(batch.commands, REDIS_8))
+                    file.write(for_redis(batch.commands, REDIS_8_8))
                 progress.show(f"read {counted(lost.count, 'write')}")
     except OSError as error:
         raise UserError(f"{save}: {reason_of(error)}; nothing was discarded") from error

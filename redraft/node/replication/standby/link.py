@@ -63,7 +63,8 @@ class Link:
         if self._connection is not None:
             return self.identity
         addresses, errors = [*dict.fromkeys((*self.peer.addresses, *self.peer.discovered))], {}
-        for self.address in sorted(addresses, key=self._attempts.__getitem__):
+        for address in sorted(addresses, key=self._attempts.__getitem__):
+            self.address = address
             self._attempts[self.address] += 1
             try:
                 await self._log_in()

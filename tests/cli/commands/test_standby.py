@@ -1,0 +1,170 @@
+"""`redraft standby` and the reports behind it, against in-process clusters in virtual time."""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+
+from redraft.cli.backup.times import parse_time
+from redraft.cli.common.client import Credentials, RefusedError
+from redraft.cli.standby import lost_writes, procedures
+from redraft.cli.standby.remote import Remote
+from redraft.errors import EXIT_REFUSED, EXIT_UNREACHABLE, UserError
+from redraft.keyspace.replication import Role
+from redraft.node.replication.standby.following import Following
+from redraft.node.replication.coroutines import sleep
+from redraft.node.status.metrics import scrape
+from redraft.node.status.standby import replication_report
+from redraft.shard.source_effects import unpack_calls
+from support.command_line import redraft, redraft_json
+from support.cross_shard import A, B
+from support.regions import Regions
+
+standby, standby_json = partial(redraft, "standby"), partial(redraft_json, "standby")
+EAST, WEST = ("-a", "east:1"), ("-a", "west:1")
+
+
+@pytest.fixture
+def regions(request, monkeypatch):
+    """East follows west."""
+    layout = getattr(request, "param", "one node")
+    regions = Regions(west=layout, east=layout, north="one node")
+
+    def call(name, *words):
+        if name not in regions.fleets:
+            raise UserError(f"no node answers at {name}", exit_code=EXIT_UNREACHABLE)
+        if isinstance(reply := regions.call(name, words), Exception):
+            raise RefusedError(str(reply), exit_code=EXIT_REFUSED)
+        return reply
+
+    monkeypatch.setattr(Remote, "_connected", lambda self: partial(call, self.addresses.partition(":")[0]))
+    clock = SimpleNamespace(
+        sleep=lambda seconds: regions.pass_time(int(1000 * seconds)),
+        monotonic=lambda: regions.nodes()[0].monotonic_ms() / 1000,
+    )
+    for module in (procedures, lost_writes):
+        monkeypatch.setattr(module, "time", clock)
+    regions.call("west", f"SADD {A} x y")
+    assert standby_json("follow", regions.addresses("west"), *EAST)["caught-up"]
+    assert regions.call("east", f"SCARD {A}") == 2
+    return regions
+
+
+def promote_after(regions, *writes):
+    regions.is_cut = True
+    regions.pass_time(300)
+    regions.call("west", *writes)
+    promoted = standby_json("promote", "--force", *EAST, "--source", "gone:1")
+    assert "NOT fenced" in promoted["warning"]
+    regions.is_cut = False
+    return parse_time(promoted["complete-until"])
+
+
+@pytest.mark.parametrize("regions", ["remote"], indirect=True)
+def test_every_node_reports_a_lag_that_grows_while_the_link_is_down(regions):
+    source = standby_json("status", *WEST)
+    assert [(each["kind"], each["state"]) for each in source["followers"]] == [("standby", "following")]
+    assert standby_json("status", *EAST)["lag-seconds"] < 2
+    regions.is_cut = True
+    regions.pass_time(4000)
+    for node in regions.nodes("east"):
+        metrics = {each.metric.name: dict(each.samples) for each in scrape(node) if each}
+        assert 4 <= metrics["redraft_standby_lag_seconds"][()] < 6
+        assert metrics["redraft_standby_state"]["disconnected",] == metrics["redraft_standby_role"]["standby",] == 1
+        assert metrics["redraft_ready"][()] == 1
+    assert b"standby_error:west:1: unreachable" in regions.call("east", "INFO standby")
+    assert standby("status", *EAST)[0] == 1
+    regions.is_cut = False
+    regions.catch_up("east", "west")
+    assert standby("status", *EAST)[0] == 0
+
+
+@pytest.mark.parametrize("regions", ["one shard"], indirect=True)
+def test_a_standby_leaves_a_node_that_is_cut_off_from_its_cluster(regions):
+    assert standby_json("status", *EAST)["connected-to"] == "west:1"
+    regions.fleets["west"].cut(1)
+    regions.pass_time(1000)
+    regions.catch_up("east", "west", seconds=30)
+
+
+def test_a_repeated_switchover_does_not_switch_back(regions):
+    assert [standby_json("switchover", *EAST)["switched"] for _ in range(2)] == [True, False]
+    assert (regions.role("west"), regions.role("east")) == (Role.STANDBY, Role.PRIMARY)
+
+
+def test_an_abandoned_switchover_is_reported_and_can_be_repeated(regions, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(Following, "_examine_fence", lambda self, fence: sleep(self._node, 100))
+        status, output = standby("switchover", *EAST, "--timeout", 2)
+    assert (status, regions.role("west")) == (1, Role.PRIMARY)
+    assert "did not catch up" in output
+    assert "did not catch up" in standby("status", *WEST)[1]
+    assert standby_json("switchover", *EAST)["switched"]
+
+
+def test_mistakes_change_no_role(regions):
+    regions.call("north", "SET own data")
+    for words, status, text in [
+        (("promote", *EAST), 2, "needs --force"),
+        (("follow", "redis://:secret@west:1", *EAST), 2, "masterauth"),
+        (("follow", "west:1,rediss://west:2", *EAST), 2, "same scheme"),
+        (("follow", "west:1", "-a", "north:1"), 4, "has data"),
+        (("follow", "east:1", *WEST), 4, "is a standby of this one"),
+        (("switchover", *EAST, "--source", "gone:1"), 3, "needs the source"),
+        (("switchover", *EAST, "--source", "north:1"), 4, "not this cluster's source"),
+        (("switchover", *EAST, "--standby", "gone:1"), 4, "--standby"),
+        (("rejoin", "east:1", *WEST, "--discard"), 4, "nothing was changed"),
+        (("rejoin", "north:1", *WEST, "--discard"), 4, "nothing was changed"),
+    ]:
+        found, output = standby(*words)
+        assert (found, text in output, "secret" in output) == (status, True, False), output
+    assert [*map(regions.role, regions.fleets)] == [Role.PRIMARY, Role.STANDBY, Role.PRIMARY]
+
+
+def test_a_promotion_fences_and_drains_a_source_that_answers(regions):
+    regions.call("west", "SET last write")
+    assert standby_json("promote", "--force", *EAST)["drained"]
+    assert (regions.role("west"), regions.call("east", "GET last")) == (Role.FENCED, b"write")
+    assert standby("status", *WEST)[0] == 1
+    assert standby_json("rejoin", "east:1", *WEST)["lost"]["writes"] == 0
+
+
+@pytest.mark.parametrize("options", [("--no-fence",), ("--source", "north:1")])
+def test_a_promotion_fences_nothing_else(regions, options):
+    assert not standby_json("promote", "--force", *EAST, *options)["source-fenced"]
+    assert {*map(regions.role, regions.fleets)} == {Role.PRIMARY}
+
+
+def test_a_rejoin_saves_replayable_writes_and_discards_them_only_on_request(regions, tmp_path):
+    until_ms = promote_after(regions, "REDRAFT ONCE name INCR n", f"SUNIONSTORE {B} {A}", "SELECT 2", "RPUSH l a")
+    regions.pass_time(3000)
+    rejoin = "rejoin", "east:1", *WEST, "--save", (file := tmp_path / "lost")
+    lost = standby_json(*rejoin)["lost"]
+    assert (lost["writes"], sorted(lost["keys"])) == (3, sorted(["n", B, "l"]))
+    assert until_ms <= parse_time(lost["from"]) <= parse_time(lost["to"]) < until_ms + 3000
+    assert (regions.role("west"), regions.call("west", "GET n")) == (Role.FENCED, b"1")
+    for _ in range(2):
+        assert standby_json(*rejoin, "--discard")["role"] == "standby"
+    assert regions.call("west", "GET n") is None
+    east = partial(regions.call, "east")
+    east(*map(tuple, unpack_calls(file.read_bytes())))
+    assert (east("GET n"), east(f"SCARD {B}"), east("SELECT 2", "LLEN l")) == (b"1", 2, 1)
+
+
+def test_a_rejoin_that_cannot_save_discards_nothing(regions, tmp_path):
+    promote_after(regions, "SET lost write")
+    rejoin = "rejoin", "east:1", *WEST, "--discard"
+    assert standby(*rejoin, "--save", tmp_path / "missing" / "lost")[0] == 1
+    for shard in range(1, 5):
+        regions.nodes("west")[0].replication.source.effects.save(shard)
+    regions.call("west", "CONFIG SET log-retain-bytes 0 flush-log-bytes 1")
+    regions.pass_time(21_000)
+    regions.nodes("west")[0].replication.source.effects.trim()
+    status, output = standby(*rejoin, "--save", tmp_path / "lost")
+    assert (status, regions.role("west"), [*tmp_path.iterdir()]) == (1, Role.FENCED, [])
+    assert "no longer all retained" in output
+    assert standby_json(*rejoin)["lost"] is None
+    assert regions.role("west") is Role.STANDBY
