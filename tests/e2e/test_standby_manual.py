@@ -6,7 +6,6 @@ import re
 import shlex
 import shutil
 import subprocess
-import time
 from contextlib import ExitStack
 from pathlib import Path
 from urllib.request import urlopen

@@ -26,6 +26,8 @@ class Connection:
         self.on_done = on_done
         if self.works():
             self.client.send(hiredis.pack_command(tuple(argv)))
+        else:
+            self.hang_up()
 
     def works(self):
         nodes = self.regions.nodes()

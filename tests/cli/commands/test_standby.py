@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-import json
 from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
 from redraft.cli.backup.times import parse_time
-from redraft.cli.common.client import Credentials, RefusedError
+from redraft.cli.common.client import RefusedError
 from redraft.cli.standby import lost_writes, procedures
 from redraft.cli.standby.remote import Remote
 from redraft.errors import EXIT_REFUSED, EXIT_UNREACHABLE, UserError
 from redraft.keyspace.replication import Role
-from redraft.node.replication.standby.following import Following
 from redraft.node.replication.coroutines import sleep
+from redraft.node.replication.standby.following import Following
 from redraft.node.status.metrics import scrape
-from redraft.node.status.standby import replication_report
 from redraft.shard.source_effects import unpack_calls
 from support.command_line import redraft, redraft_json
 from support.cross_shard import A, B
@@ -78,7 +76,7 @@ def test_every_node_reports_a_lag_that_grows_while_the_link_is_down(regions):
     assert b"standby_error:west:1: unreachable" in regions.call("east", "INFO standby")
     assert standby("status", *EAST)[0] == 1
     regions.is_cut = False
-    regions.catch_up("east", "west")
+    regions.pass_time(3000)
     assert standby("status", *EAST)[0] == 0
 
 

@@ -28,12 +28,14 @@ IDLE_COMMIT_MS = 1000
 OUTCOME_POLL_MS = 20
 
 
-def require_compatible(node: NodeState[ShardState], source: Identity) -> None:
-    """Raise CommandError unless this cluster can hold a source's data."""
+def require_compatible(
+    node: NodeState[ShardState], source: Identity, other: str = "the source", own: str = "the standby"
+) -> None:
+    """Raise CommandError unless this cluster can hold a source's data. The error calls them `own` and `other`."""
     if source.databases > node.settings.databases:
-        raise CommandError(f"ERR the source has {source.databases} databases: raise `databases` at the standby")
+        raise CommandError(f"ERR {other} has {source.databases} databases: raise `databases` at {own}")
     if source.level > node.table.level:
-        raise CommandError(f"ERR the source has feature level {source.level}: upgrade the standby")
+        raise CommandError(f"ERR {other} has feature level {source.level}: upgrade {own}")
 
 
 class Following:

@@ -33,7 +33,7 @@ class RoleRequests:
             own = await self._register.identify()
             if (identity := await link.connect()).cluster == own:
                 raise CommandError(f"ERR {link.address} belongs to this cluster")
-            require_compatible(self._node, identity)
+            require_compatible(self._node, identity, "the other cluster", "this one")
             return link.with_members(identity), (await link.ask(Describe(), Description)).state
 
     async def follow(self, addresses: tuple[str, ...], *, discards: bool) -> None:
