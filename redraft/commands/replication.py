@@ -10,6 +10,7 @@ import redraft.commands.internal  # noqa: F401 - declares the container
 from redraft.commands import errors, parse
 from redraft.commands.command import Command
 from redraft.commands.context import Context
+from redraft.commands.scopes import ALL_DATABASES, Footprint
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.keyspace.ownership import has_slots
@@ -91,7 +92,7 @@ def apply_call(expected: int, state: ReplicationState, effects: bytes) -> list[b
 
 
 @_internal(
-    "REDRAFT APPLY", 5, flags="write admin",
+    "REDRAFT APPLY", 5, flags="write admin", footprint=lambda found, argv, database: Footprint(writes=[ALL_DATABASES]),
     summary="If the replication state has a version, apply effects and replace it: <version> <state> <effects>",
 )  # fmt: skip
 def apply(context: Context, argv: list[bytes]) -> Status:

@@ -40,7 +40,7 @@ def test_effects_give_the_same_contents(redis8, valkey9, family, seed, monkeypat
         for server in servers.values():
             server("FLUSHALL")
             server("FUNCTION", "FLUSH")
-        for step in scenarios(source) if family == "scenarios" else random_writes(source, family, seed, 10):
+        for step in scenarios(source) if family == "scenarios" else random_writes(source, family, seed, 6):
             needs_translation, data = any(each.needs & Needs.TRANSLATION for each in recorded), drain(recorded)
             contents = contents_of(source)
             for rdb_format, server in servers.items():

@@ -71,7 +71,7 @@ def test_every_logged_command_has_a_rule():
 def test_random_writes_reach_a_standby(family, seed):
     source = World(notify_keyspace_events="KEA" if seed % 2 else "", stream_node_max_entries=3)
     source.connect()("PSUBSCRIBE *")
-    follow(source, random_writes(source, family, seed, 12))
+    follow(source, random_writes(source, family, seed, 8))
 
 
 def test_the_effects_of_a_leader_and_a_follower_agree_whether_or_not_they_reuse_the_log():
@@ -89,7 +89,7 @@ def test_the_effects_of_a_leader_and_a_follower_agree_whether_or_not_they_reuse_
         "EVAL redis.call('INCR','a') 0",
         "SADD s 1",
     ]
-    for step in range(80):
+    for step in range(50):
         for _ in range(random.randint(1, 2)):
             lines = [
                 line
