@@ -25,6 +25,7 @@ from trio.testing import MockClock
 from redraft.cluster.invitation import new_cluster_id
 from redraft.commands.command import Command
 from redraft.commands.context import Context
+from redraft.keyspace import replication
 from redraft.keyspace.bulk import Bulk
 from redraft.keyspace.cache.replacement import unload
 from redraft.keyspace.cache.value_cache import NO_LIMIT
@@ -39,6 +40,7 @@ from redraft.node.transport.handshake import NONCE_BYTES, join_proof
 from redraft.node.transport.login import login_proof
 from redraft.search.messages import Count, Search
 from redraft.server.transfer.rdb_sync import CheckpointExporter
+from redraft.shard.interceptors import pack_calls
 from redraft.values import codec
 from redraft.values.pages.paged import Paged
 from support.complexity_rows import (
@@ -266,6 +268,7 @@ class Replica(SingleNode):
     def start(self) -> None:
         super().start()
         self.context = Context(self.keyspace)
+        self.context.apply_effects = self.world.node.shards[0].shard.executor.write_context.apply_effects
         self.context.now_ms = self.world.node.shards[0].shard.applied.time_ms
         arguments = {
             "{inputs}": Inputs([b"set", b"few", b"made"], [b"made"], {}, {}),
@@ -274,6 +277,8 @@ class Replica(SingleNode):
             "{bulk}": Bulk(b"0", [b"a"], [b"v"], [], []), "{usage}": UsageHistory(0, False, [b"a"], [5]),
         }  # fmt: skip
         self.words |= {word: [msgpack.encode(each)] for word, each in arguments.items()}
+        self.words["{replication}"] = [replication.encode(replication.INITIAL)]
+        self.words["{effects}"] = [pack_calls([[b"HINCRBY", b"hash", b"m6", b"1"]])]
         self.words["{record}"] = [codec.encode(b"v", None)]
 
     def call(self, argv: list[bytes]) -> bytes:
