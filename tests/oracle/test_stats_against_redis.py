@@ -94,7 +94,9 @@ def test_reads_hit_and_miss_as_in_redis(server: Server, redis_server: RedisServe
 )
 def test_sections_are_chosen_as_in_redis(server: Server, redis_server: RedisServer, sections: str) -> None:
     mine, real = (list(info(TypedConnection(port), *sections.split())) for port in (server.port, redis_server.port))
-    assert [name for name in mine if name not in ("Raft", "Search", "Shards", "Storage", "Transactions")] == real
+    assert [
+        name for name in mine if name not in ("Raft", "Search", "Shards", "Standby", "Storage", "Transactions")
+    ] == real
 
 
 def shape(reply: Typed) -> Typed:
