@@ -266,6 +266,10 @@ def search(documents: Json, vectors: Json) -> str:
     return f"{_table(['Commands/s', 'Kvrocks', '1 node'], rates)}\n\n{_table(['Query', 'Median, ms'], queries)}"
 
 
+def large_search(found: Json) -> str:
+    return _table(["Measurement", "Result"], [[name[0].upper() + name[1:], value] for name, value in found.items()])
+
+
 def moves(found: Json) -> str:
     rows = [
         [f"{name.title()}, idle", found[f"{name}_mb"] / found[f"{name}_s"], found[f"{name}_pause_ms"]]
