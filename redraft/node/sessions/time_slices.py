@@ -254,5 +254,5 @@ class TimeSlices:
             if (session.backlog or session.unread) and not session.close_after_reply:
                 waits = session.blocked is not None or session.segments
                 assert waits or self._registry.is_woken(session) or self.is_preempted(session)
-        for session in self.preempted:
-            assert session.backlog or session.unread
+        for session in self.preempted:  # `cut_short` and `disconnect` leave it a slice with nothing to do
+            assert session.backlog or session.unread or session.is_internal or session.killed

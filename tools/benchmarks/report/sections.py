@@ -105,7 +105,9 @@ SECTIONS = {
         ["bench search --only=json,selective --documents=200000", "bench search --only=vectors"],
         "--documents=2000",
     ),
-    "large-search": Section(6, tables.large_search, ["bench search --only=large,indexing,approximate"], "--documents=2000"),
+    "large-search": Section(
+        6, tables.large_search, ["bench search --only=large,indexing,approximate"], "--documents=2000"
+    ),
     "moves": Section(
         1.5, tables.moves, ["bench moves --half-load-mb=30 --split-mb=200"], "--half-load-mb=1 --split-mb=2"
     ),
