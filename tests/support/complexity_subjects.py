@@ -34,6 +34,7 @@ from redraft.keyspace.usage import UsageHistory
 from redraft.levels import NEWEST
 from redraft.node.commands.all import TABLE
 from redraft.node.peers.dialer import OutboundHandshake
+from redraft.node.replication.stream.messages import Describe
 from redraft.node.scripts.busy_script import names_function
 from redraft.node.transactions.multikey.shard_reads import Inputs
 from redraft.node.transport.handshake import NONCE_BYTES, join_proof
@@ -222,6 +223,7 @@ class SingleNode(Subject):
             "{functions}": [client("FUNCTION DUMP")], "{id}": [client("CLUSTER MYID")], "{level}": [NEWEST],
             "{cursor}": lambda: self.reply()[1:], "{index}": lambda: [node.shards[0].shard.applied.index],
             "{login}": lambda: [login_proof(node.user_service.logins.key(), self.reply())],
+            "{describe}": [replication.encode(Describe())],
         }  # fmt: skip
         self.saver = client
 
