@@ -83,6 +83,8 @@ class ReplicationState(msgspec.Struct, frozen=True, array_like=True):
     """Why the last switchover was abandoned."""
     linked_as: str = ""
     """The cluster's own id when it got its `peer`. A restore or a recovery changes that id."""
+    users_index: int = 0
+    """The source's `UserTable.index` of the users that a standby has copied. Its nodes may have older ones."""
 
     @property
     def active_fence(self) -> int:

@@ -43,7 +43,7 @@ class ReplicationService:
         self.drain = Drain(node, self.register, self.replicas)
         self.standbys = Standbys(node, self.register, self.source, self.copies, copier)
         self.driver = Driver(node, self.register, copier, self.status)
-        self.requests = RoleRequests(node, self.register, self.driver)
+        self.requests = RoleRequests(node, self.register, self.driver, copier)
         self.status.changed.subscribe(self.driver.wake)
         self.status.role_changed.subscribe(self._on_role_changed)
         node.registry.session_closed.subscribe(self.standbys.forget)

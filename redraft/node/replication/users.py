@@ -6,6 +6,7 @@ A user that only the standby's configuration declares stays. `requirepass` is a 
 from __future__ import annotations
 
 from functools import partial
+from typing import NamedTuple
 
 from redraft.acl.rules import parse_user
 from redraft.acl.user import DEFAULT_USER
@@ -17,13 +18,28 @@ from redraft.node.users.editor import Changes, rules_of
 from redraft.node.users.service import UserService
 
 
+class UserList(NamedTuple):
+    """A cluster's users as one of its nodes knows them."""
+
+    log_index: int
+    definitions: Definitions
+
+
 class UserCopier:
     """Serves both sides."""
 
     def __init__(self, node: NodeState[ShardState], service: UserService) -> None:
         self._table, self._service = node.config.users, service
 
-    def definitions(self) -> Definitions:
+    def current(self) -> UserList:
+        """What this node sends."""
+        return UserList(self._table.index, self._definitions())
+
+    def check(self, wanted: Definitions) -> None:
+        """Raise CommandError if `adopt` would refuse these."""
+        self._changes(wanted, {})
+
+    def _definitions(self) -> Definitions:
         """This cluster's users, including the deleted ones."""
         records = self._table.records
         return dict.fromkeys(records) | rules_of(self._service.definitions.explicit(records))
@@ -35,7 +51,7 @@ class UserCopier:
             await done
 
     def _changes(self, wanted: Definitions, _: Users) -> Changes:
-        own, kept = self.definitions(), {DEFAULT_USER, *self._service.definitions.configured}
+        own, kept = self._definitions(), {DEFAULT_USER, *self._service.definitions.configured}
         changes = {
             name: None if rules is None else parse_user(name, rules)
             for name, rules in (dict.fromkeys(sorted(own.keys() - kept)) | wanted).items()

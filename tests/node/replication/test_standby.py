@@ -181,3 +181,41 @@ def test_recording_ends_when_no_follower_could_continue(monkeypatch):
     regions.until(lambda: west(("SET", A, "x" * 500_000)) and not regions.status("west").state.is_recording, seconds=2)
     regions.pass_time(50)
     assert not any(each.effect_files.names() or each.shard.log_observers for each in regions.nodes("west")[0].shards)
+
+
+def test_a_source_that_sees_its_standby_promoted_during_a_switchover_stays_fenced():
+    regions, west, east = pair()
+    switch(regions, "west", "east", "TIMEOUT", 2000)
+    regions.is_cut = regions.until(lambda: regions.role("west") is Role.FENCED)
+    east("REDRAFT STANDBY PROMOTE")
+    regions.is_cut = False
+    regions.pass_time(3000)
+    assert str(west("SET k v")).startswith("READONLY")
+
+
+def test_an_isolated_node_of_the_source_does_not_revive_a_user():
+    regions, west, east = pair(west="one shard")
+    west("ACL SETUSER gone on")
+    regions.fleets["west"].cut(2)
+    west("ACL DELUSER gone")
+    regions.catch_up("east", "west")
+    for each in regions.connections:
+        each.hang_up()
+    regions.until(lambda: regions.status("east").progress.address == "west:2")
+    regions.pass_time(1000)
+    assert east("ACL USERS") == [b"default"]
+
+
+def test_a_source_whose_users_would_cut_off_the_standbys_nodes_is_refused():
+    regions = Regions({"masterauth": "secret"}, west="one node", east="one shard")
+    regions.call("west", "ACL SETUSER default >secret")
+    assert "cluster-secret" in str(regions.call("east", "REDRAFT STANDBY FOLLOW west:1"))
+    assert regions.role("east") is Role.PRIMARY
+
+
+def test_a_copy_of_a_standby_is_no_more_complete_than_that():
+    regions = Regions(west="one node", east="one node", north="one node")
+    regions.follow("east", "west")
+    del regions.fleets["west"]
+    regions.call("north", "REDRAFT STANDBY FOLLOW east:1")
+    assert regions.until(regions.status("north").complete_ms) <= regions.status("east").complete_ms()

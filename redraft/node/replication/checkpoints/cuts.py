@@ -21,7 +21,7 @@ from redraft.ids import GroupId
 from redraft.node.base.jobs import Job, Series
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.core import NodeCore
-from redraft.node.replica.flush.flusher import Phase
+from redraft.node.replica.flush.flusher import Flusher, Phase
 from redraft.node.replica.flush.storage import Checkpoint
 from redraft.node.replication.coroutines import Future, Task, sleep
 from redraft.node.sessions.sync_request import CUT_MISSED
@@ -130,10 +130,16 @@ class CutCheckpoints:
         waiting = [each for each in islice(self.reservations.values(), MAX_CUTS) if not each.is_over]
         if waiting and not self._is_taking:
             self._is_taking = True
-            Task(self._node, self._take(waiting[0]))
+            flushers = {group: self._shard(group).flusher for group in waiting[0].groups}
+            Task(self._node, self._take(waiting[0], flushers)).on_done = partial(self._on_taken, waiting[0], flushers)
 
-    async def _take(self, reservation: Reservation) -> None:
-        flushers = {group: self._shard(group).flusher for group in reservation.groups}
+    def _on_taken(self, reservation: Reservation, unreleased: dict[GroupId, Flusher]) -> None:
+        for flusher in unreleased.values():  # after an unexpected error
+            flusher.release()
+        reservation.is_over, self._is_taking = True, False
+        self._start_next()
+
+    async def _take(self, reservation: Reservation, flushers: dict[GroupId, Flusher]) -> None:
         for flusher in flushers.values():
             flusher.reserve(reservation.token)
         await self._wait(reservation, lambda: all(each.can_capture() for each in flushers.values()))
@@ -146,8 +152,6 @@ class CutCheckpoints:
             group = min(flushers, key=lambda group: flushers[group].phase is not Phase.IDLE)
             await self._link(reservation, group)
             flushers.pop(group).release()
-        reservation.is_over, self._is_taking = True, False
-        self._start_next()
 
     async def _wait(self, reservation: Reservation, is_done: Callable[[], bool]) -> None:
         while not (is_done() or reservation.is_released):

@@ -19,7 +19,7 @@ from redraft.node.replication.standby.link import Link
 from redraft.node.replication.status import Progress
 from redraft.node.replication.stream.messages import Changes, Chunks, Copy, Describe, Description, Identity, Read
 from redraft.node.replication.stream.records import GONE
-from redraft.node.replication.users import UserCopier
+from redraft.node.replication.users import UserCopier, UserList
 
 log = logging.getLogger("redraft.replication")
 
@@ -86,6 +86,7 @@ class Following:
 
     async def _copy(self) -> None:
         """Fill hidden databases, and exchange them with the visible ones at the end."""
+        self._users.check((await self._link.ask(Describe(), Description)).users.definitions)
         log.info("standby: copying all data from %s", self._link.address)
         self._progress.copied_bytes = self._progress.complete_ms = 0
         chunks = await self._link.ask(Copy(is_first=True), Chunks)
@@ -99,7 +100,7 @@ class Following:
             finally:
                 following.cancel()
         await self._stage(chunks)
-        await self._users.adopt((await self._link.ask(Describe(), Description)).users)
+        await self._adopt((await self._link.ask(Describe(), Description)).users)
         await self._write(INSTALL + chunks.end.commands, staging=0, position=chunks.end.position, needs_copy=False)
         log.info("standby: the copy of %d bytes is complete", self._progress.copied_bytes)
 
@@ -148,8 +149,12 @@ class Following:
                 batch.position.complete_ms,
             )
         if changes.users is not None:
-            await self._write()  # fails if this is no standby any more
-            await self._users.adopt(changes.users)
+            await self._adopt(changes.users)
+
+    async def _adopt(self, users: UserList) -> None:
+        if users.log_index >= self._state.users_index:
+            await self._write(users_index=users.log_index)  # fails if this is no standby any more
+            await self._users.adopt(users.definitions)
 
     # The standby's side of a switchover (`switchover`).
 
@@ -157,7 +162,7 @@ class Following:
         source = await self._link.ask(Describe(), Description)
         successor = source.state.peer
         if source.state.active_fence == fence and successor and successor.cluster == await self._register.identify():
-            await self._users.adopt(source.users)
+            await self._adopt(source.users)
             await self._write(accepted=fence, fence=0, is_recording=True)
         self._examined_fence = fence
 

@@ -8,6 +8,7 @@ from typing import Any, Protocol, TypeVar
 
 import msgspec
 
+from redraft.common.addresses import is_loopback
 from redraft.errors import CommandError
 from redraft.keyspace.replication import Peer, encode
 from redraft.node.base.state import NodeState, ShardState
@@ -33,6 +34,10 @@ class Connection(Protocol):
 
 Dial = Callable[[str], Connection]
 """Takes an address as in `Peer`."""
+
+
+def _is_local(address: str) -> bool:
+    return is_loopback(address.removeprefix(TLS_SCHEME).rpartition(":")[0].strip("[]"))
 
 
 class Link:
@@ -92,7 +97,9 @@ class Link:
     def with_members(self, identity: Identity) -> Peer:
         """Its peer with the id and the addresses that a node has reported."""
         scheme = TLS_SCHEME if self.address.startswith(TLS_SCHEME) else ""
-        return Peer(identity.cluster, self.peer.addresses, tuple(scheme + each for each in identity.addresses))
+        is_near = any(map(_is_local, self.peer.addresses))  # otherwise another server could get the password
+        usable = [each for each in identity.addresses if is_near or not _is_local(each)]
+        return Peer(identity.cluster, self.peer.addresses, tuple(scheme + each for each in usable))
 
     async def ask(self, request: Request, answer: type[T]) -> T:
         """Raises CommandError."""

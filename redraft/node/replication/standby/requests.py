@@ -15,6 +15,7 @@ from redraft.node.replication.standby.following import require_compatible
 from redraft.node.replication.standby.link import Link
 from redraft.node.replication.standby.switchover import follows
 from redraft.node.replication.stream.messages import Describe, Description
+from redraft.node.replication.users import UserCopier
 
 log = logging.getLogger("redraft.replication")
 
@@ -25,8 +26,8 @@ _UNLINKED: dict[str, Any] = {"peer": None, "staging": 0, "fence": 0, "accepted":
 class RoleRequests:
     """Any node can execute them."""
 
-    def __init__(self, node: NodeState[ShardState], register: Register, driver: Driver) -> None:
-        self._node, self._register, self._driver = node, register, driver
+    def __init__(self, node: NodeState[ShardState], register: Register, driver: Driver, users: UserCopier) -> None:
+        self._node, self._register, self._driver, self._users = node, register, driver, users
 
     async def _describe(self, addresses: tuple[str, ...]) -> tuple[Peer, ReplicationState]:
         with closing(Link(self._node, self._driver.dial, Peer("", addresses))) as link:
@@ -34,7 +35,8 @@ class RoleRequests:
             if (identity := await link.connect()).cluster == own:
                 raise CommandError(f"ERR {link.address} belongs to this cluster")
             require_compatible(self._node, identity, "the other cluster", "this one")
-            return link.with_members(identity), (await link.ask(Describe(), Description)).state
+            self._users.check((other := await link.ask(Describe(), Description)).users.definitions)
+            return link.with_members(identity), other.state
 
     async def follow(self, addresses: tuple[str, ...], *, discards: bool) -> None:
         """Become a standby, or change the addresses of the source."""
@@ -54,7 +56,7 @@ class RoleRequests:
                 await register.write(state, role=Role.PRIMARY)
         if not (is_empty or discards):
             raise CommandError(NOT_EMPTY)
-        await register.update(lambda _: _UNLINKED | linked | {"role": Role.STANDBY, "position": None})
+        await register.update(lambda _: _UNLINKED | linked | {"role": Role.STANDBY, "position": None, "users_index": 0})
         log.warning("this cluster is now a standby of %s", ", ".join(addresses))
 
     async def promote(self) -> int:

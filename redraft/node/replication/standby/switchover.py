@@ -37,6 +37,8 @@ async def hand_over(node: NodeState[ShardState], register: Register, link: Link,
     own, is_fenced = await register.identify(), state.role is Role.FENCED
 
     def is_ready(standby: ReplicationState) -> bool:
+        if standby.role is Role.PRIMARY and standby.position is not None and standby.position.cluster == own:
+            return True
         if not follows(standby, own) or standby.needs_copy or standby.position is None:
             return False
         return standby.accepted == state.fence if is_fenced else standby.position.complete_ms > node.now_ms - MAX_LAG_MS
@@ -49,8 +51,13 @@ async def hand_over(node: NodeState[ShardState], register: Register, link: Link,
         await register.write(state, role=Role.PRIMARY, peer=None, fence=0, failure=reasons[0])
         log.warning("switchover: abandoned, and this cluster stays the primary: %s", reasons[0])
         return
-    if is_fenced:
-        await register.write(state, role=Role.STANDBY, position=standby.position, needs_copy=False)
+    if standby.state.role is Role.PRIMARY:
+        await register.write(state, peer=None, fence=0, failure="the standby was promoted by force")
+        log.warning("switchover: the standby was promoted by force, and this cluster stays %s", state.role.name.lower())
+    elif is_fenced:
+        await register.write(
+            state, role=Role.STANDBY, position=standby.position, needs_copy=False, users_index=standby.users.log_index
+        )
         log.warning("switchover: this cluster is now a standby of %s", link.address)
     else:
         await register.write(state, role=Role.FENCED, fence=1 + node.random.getrandbits(62))

@@ -31,6 +31,8 @@ from redraft.node.replication.stream.records import Page, Record
 log = logging.getLogger("redraft.replication")
 
 SEGMENT_BYTES, CACHED_BYTES, FILE_BYTES = 1 << 20, 32 << 20, 4096
+OBJECT_BYTES = 270
+"""The memory of a record beyond its encoded size."""
 _CHECKSUM_BYTES = 8
 _SUFFIX = ".effects1"
 """Names the format."""
@@ -70,8 +72,8 @@ class EffectLog:
         self._files: dict[int, DerivedFiles] = {}
         self._closed: dict[int, list[Segment]] = {}
         self._open: dict[int, Segment] = {}
-        self._cached: dict[Segment, None] = {}
-        """The closed segments that have their records, least recently used first."""
+        self._cached: dict[Segment, int] = {}
+        """The closed segments that have their records, with their memory, least recently used first."""
         self._number = self.size_bytes = self._cached_bytes = 0
         self.added_bytes = 0
         """The size of all segments that this process has closed."""
@@ -154,15 +156,14 @@ class EffectLog:
         if segment.records is None:
             return
         self._uncache(segment)
-        self._cached[segment], self._cached_bytes = None, self._cached_bytes + segment.size_bytes
+        self._cached[segment] = segment.size_bytes + OBJECT_BYTES * len(segment.records)
+        self._cached_bytes += self._cached[segment]
         while self._cached_bytes > CACHED_BYTES:
             self._uncache(oldest := next(iter(self._cached)))
             oldest.records = None
 
     def _uncache(self, segment: Segment) -> None:
-        if segment in self._cached:
-            del self._cached[segment]
-            self._cached_bytes -= segment.size_bytes
+        self._cached_bytes -= self._cached.pop(segment, 0)
 
     # Retention.
 

@@ -6,9 +6,11 @@ from functools import reduce
 from itertools import count
 from operator import or_
 
+from msgspec import structs
+
 from redraft.errors import CommandError
 from redraft.ids import GroupId, NodeId
-from redraft.keyspace.replication import WITHOUT_SLOTS, Needs, Position
+from redraft.keyspace.replication import WITHOUT_SLOTS, Needs, Position, Role
 from redraft.node.replication.checkpoints import holder
 from redraft.node.replication.checkpoints.cuts import CutCheckpoints
 from redraft.node.replication.checkpoints.rdb_records import Requirements
@@ -102,6 +104,10 @@ class ClusterCheckpoint:
         indexes = {shard: point.log_index for shard, point in position.points.items() if point.term != WITHOUT_SLOTS}
         if not state.is_recording or {*indexes}.difference(*led.values()):
             raise CommandError("TRYAGAIN the shards changed while they were being copied")
+        if state.role is Role.STANDBY:
+            if state.position is None:
+                raise CommandError("TRYAGAIN this standby has no copy of its source yet")
+            position = structs.replace(position, complete_ms=state.position.complete_ms)
         self._reader = await self._source.open(position)
         self._reader.announce()
         results = await self._ask_all(holder.Verify(indexes))

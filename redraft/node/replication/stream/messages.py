@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from redraft.cluster.users import Definitions
 from redraft.keyspace.replication import Position, ReplicationState
 from redraft.node.replication.stream.records import Batch
+from redraft.node.replication.users import UserList
 
 
 class _Request(msgspec.Struct, frozen=True, array_like=True, tag=True):
@@ -31,7 +31,7 @@ class Describe(_Request, frozen=True):
 class Description(msgspec.Struct, frozen=True, array_like=True):
     state: ReplicationState
     position: Position
-    users: Definitions
+    users: UserList
 
 
 class Read(_Request, frozen=True):
@@ -46,7 +46,7 @@ class Changes(msgspec.Struct, frozen=True, array_like=True):
     lag_bytes: int
     """What the source has after them."""
     identity: Identity
-    users: Definitions | None
+    users: UserList | None
     """Unless they are as in the connection's previous reply."""
 
 

@@ -61,7 +61,7 @@ class Standbys:
         match request:
             case Describe():
                 reading = await self._register.read()
-                return Description(reading.state, reading.position, self._users.definitions())
+                return Description(reading.state, reading.position, self._users.current())
             case Read():
                 return await self._read(self.connected.setdefault(session, Standby()), request)
             case Copy():
@@ -80,7 +80,7 @@ class Standbys:
         while reader.has_more and sum([len(each.commands) for each in batches]) < ROUND_BYTES:
             batches.append(await reader.read())
         index = self._node.config.users.index
-        users = None if index == standby.users_index else self._users.definitions()
+        users = None if index == standby.users_index else self._users.current()
         standby.reader, standby.users_index = reader, index
         standby.complete_ms, standby.lag_bytes = request.position.complete_ms, reader.lag_bytes
         return Changes(batches, reader.lag_bytes, await self._identity(), users)
