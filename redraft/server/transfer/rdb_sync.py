@@ -363,7 +363,10 @@ class CheckpointExporter:
 
 def _choose_format(checkpoints: Sequence[DiskCheckpoint], parts: RdbContents, now_ms: int) -> Format:
     """The format of an export, which must be known before its first byte. Raises StorageError."""
-    needed = rdb_records.requirements_of(checkpoints if parts.keys and not parts.is_lossy else (), now_ms)
+    # A lost value ends the transfer later, for which `redraft export` has another exit status than for a refusal.
+    needed = rdb_records.requirements_of(
+        checkpoints if parts.keys and not parts.is_lossy else (), now_ms, allows_lost=True
+    )
     required = oldest_format(needed.features)
     chosen = parts.rdb_format or required
     if not required.features <= chosen.features:

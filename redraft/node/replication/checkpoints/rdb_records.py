@@ -34,12 +34,12 @@ class Requirements(msgspec.Struct, frozen=True, array_like=True):
         return Requirements(self.features | other.features, self.json or other.json)
 
 
-def requirements_of(checkpoints: Iterable[Checkpoint], now_ms: int) -> Requirements:
+def requirements_of(checkpoints: Iterable[Checkpoint], now_ms: int, *, allows_lost: bool = False) -> Requirements:
     """Those of the checkpoints' keys."""
     features, tags = set[Feature](), set[int]()
     for checkpoint in checkpoints:
         with checkpoint.open() as contents:
-            for _, _, record in (scan := Scan(contents)).records():
+            for _, _, record in (scan := Scan(contents)).records(allows_lost=allows_lost):
                 tags.add(tag := record[0] & codec.TYPE_MASK if record else codec.TAG_STRING)
                 if tag in _TAGS_WITH_FEATURES:
                     features |= features_in(scan.decode(record)[0], now_ms)

@@ -32,7 +32,7 @@ class Scan:
         self._lazy_free, self._work = LazyFreeQueue(), 0
         self._decoded: list[AnyValue] = []
 
-    def records(self, *, has_receipts: bool = False) -> Iterator[tuple[int, bytes, bytes]]:
+    def records(self, *, has_receipts: bool = False, allows_lost: bool = False) -> Iterator[tuple[int, bytes, bytes]]:
         """Yield each key's database, name and record. Idempotency records are in the database `RECEIPTS`."""
         keyspace = self._contents.point.keyspace
         has_slots, staging = keyspace.has_slots, keyspace.library.replication.staging
@@ -48,7 +48,7 @@ class Scan:
             number, key = numbers.get(image_key[:4]), key_of(image_key, has_slots=has_slots)
             if number is None or (hidden and (slot_of(image_key) if has_slots else key_slot(key)) in hidden):
                 continue
-            if is_loss_record(record):
+            if is_loss_record(record) and not allows_lost:
                 raise StorageError(f"database {number}: {loss_message(key)}")
             yield number, key, record
             if self._decoded:
