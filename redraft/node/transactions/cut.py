@@ -46,7 +46,7 @@ class CutOperation(Operation):
         messenger: Messenger,
         token: bytes,
         on_done: Callable[[Cut | CommandError], None],
-        read: list[bytes],
+        read: list[bytes] = ANY_READ,
     ) -> None:
         super().__init__(session)
         self.is_read_only = self.needs_locks = self.has_priority = True

@@ -275,7 +275,7 @@ def test_help_lists_operator_subcommands_with_their_arguments(fleet: Fleet) -> N
     container = TABLE.find(b"redraft")
     assert container is not None
     public = {sub.name.partition("|")[2].upper() for sub in container.public_subcommands()}
-    of_tools = {"ENTRIES", "EXPORT", "IMAGE", "IMAGE-READ", "RESERVE", "CUT"}  # `redraft backup` and `redraft export`
+    of_tools = {"ENTRIES", "EXPORT", "IMAGE", "IMAGE-READ", "RESERVE", "CUT", "STREAM"}  # backups, exports, standbys
     assert public - {name.split()[0] for name in names} == {
         "GATEWAY",
         "JOIN",
