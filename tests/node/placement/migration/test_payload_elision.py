@@ -179,7 +179,7 @@ def test_the_portions_of_a_restarted_value_never_extend_its_earlier_copy(monkeyp
     say(fleet, fleet[3].connect(), f"SADD {KEYS[0]} {' '.join(members)}")
     fleet.pass_time(RAFT_TICK_MS)
     at_source_leader = fleet[2].node.shards[1].shard.keyspace.databases[0]
-    build, rebuild, add = task.MigrationTask._bulk, payload_elision._rebuild_bulk, slot_moves._add
+    build, rebuild, add = task.MigrationTask._bulk, payload_elision._rebuild_bulk, slot_moves.add_portion
     starts, repeated = [], []
 
     def page_midway(self, recipe, found):
@@ -198,7 +198,7 @@ def test_the_portions_of_a_restarted_value_never_extend_its_earlier_copy(monkeyp
 
     monkeypatch.setattr(task.MigrationTask, "_bulk", page_midway)
     monkeypatch.setattr(payload_elision, "_rebuild_bulk", miss_the_restart)
-    monkeypatch.setattr(slot_moves, "_add", note_repeated_members)
+    monkeypatch.setattr(slot_moves, "add_portion", note_repeated_members)
     move(fleet)
     finish_moves(fleet)
     assert (starts.count(0), repeated) == (2, [])
