@@ -16,10 +16,10 @@ from redraft.cli.standby.remote import Remote
 from redraft.common.plural import counted
 from redraft.errors import UserError, reason_of
 from redraft.keyspace.replication import NEW_SHARD, WITHOUT_SLOTS, Position
-from redraft.node.replication.division import keys_of_effect
 from redraft.node.replication.stream.messages import Changes, Read
 from redraft.node.replication.stream.reader import GAP_WAIT_MS
 from redraft.node.replication.stream.records import GONE, Batch
+from redraft.node.transactions.multikey.effects import keys_of_effect
 from redraft.rdb.formats import REDIS_8_8
 from redraft.shard.redis_effects import for_redis
 from redraft.shard.source_effects import unpack_calls

@@ -32,7 +32,6 @@ from redraft.keyspace.replication import ANY_TERM, WITHOUT_SLOTS, Point, Positio
 from redraft.levels import OUTGOING_STREAM
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.replication.coroutines import Future, sleep
-from redraft.node.replication.division import maybe_divide, renamed_keys, without_renames
 from redraft.node.replication.status import Status
 from redraft.node.services import NodeServices
 from redraft.node.sessions.internal_sessions import new_internal_session
@@ -40,6 +39,7 @@ from redraft.node.sessions.origin import Origin, SessionKind
 from redraft.node.sessions.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.cut import Cut
+from redraft.node.transactions.multikey.effects import maybe_divide, renamed_keys, without_renames
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.service import TransactionService
 from redraft.node.transport.queries import QueryKind

@@ -43,11 +43,11 @@ class Scorer:
     def scores(self, table: Table, matches: Array, chosen: Array) -> Steps[Array]:
         """The scores of some of a segment's documents, which are given as a mask and as positions."""
         norms, scores = (yield from self._norms(table, matches, chosen)), numpy.zeros(len(chosen))
-        (places := numpy.empty(len(matches), numpy.intp))[chosen] = numpy.arange(len(chosen))
+        (places := numpy.empty(len(matches), numpy.uint16))[chosen] = numpy.arange(len(chosen))
         scored = (yield from self._matcher.scored(table, matches, 1.0))[::-1]
         while scored:
             positions, frequencies, factors = yield from self._pop_postings(table, scored)
-            at = places.take(positions)
+            at = places.take(positions).astype(numpy.intp)
             if self._name == "BM25STD":
                 parts = (K1 + 1) * frequencies / (frequencies + norms.take(at))
             elif self._name == "BM25":
@@ -73,11 +73,15 @@ class Scorer:
             yield 5
         lists, counts, weights, factors = zip(*terms, strict=True)
         positions, lengths = numpy.concatenate(lists), [*map(len, lists)]
-        frequencies, repeated = numpy.array([weights, factors], float).repeat(lengths, axis=1)
-        frequencies *= numpy.concatenate(counts)
-        kept = slice(None) if (is_wanted := documents.take(positions)).all() else is_wanted.nonzero()[0]
+        frequencies, by_term = numpy.concatenate(counts), numpy.array([weights, factors], float)
+        if (is_wanted := documents.take(positions)).all():
+            by_posting = by_term.repeat(lengths, axis=1)
+        else:
+            kept = is_wanted.nonzero()[0]
+            positions, frequencies = positions[kept], frequencies[kept]
+            by_posting = by_term.repeat(numpy.diff(kept.searchsorted(numpy.cumsum([0, *lengths]))), axis=1)
         yield 20 + size / 150
-        return positions[kept], frequencies[kept], repeated[kept]
+        return positions, by_posting[0] * frequencies, by_posting[1]
 
     def _idf(self, number: int) -> float:
         if number not in self._idfs:

@@ -34,15 +34,16 @@ def chunks(checkpoint: Checkpoint) -> Generator[bytes, None, None]:
                 yield chunk()
                 size, pairs, calls = 0, [], []
             selected, size = number, size + CALL_BYTES + sum(map(len, argv))
-            if argv[0] == b"MSET":
-                pairs += argv[1:]
+            if isinstance(argv, tuple):
+                pairs += argv
             else:
                 calls.append(argv)
     if size:
         yield chunk()
 
 
-def _calls(scan: Scan) -> Iterator[tuple[int, list[bytes]]]:
+def _calls(scan: Scan) -> Iterator[tuple[int, list[bytes] | tuple[bytes, bytes]]]:
+    """Each call with its database. A plain string is given as its key and value."""
     for number, key, record in scan.records(has_receipts=True):
         if number == RECEIPTS:
             answer, until_ms = cast(tuple[bytes, int], scan.decode(record))
@@ -54,6 +55,6 @@ def _calls(scan: Scan) -> Iterator[tuple[int, list[bytes]]]:
                 part = found.records[0]
                 yield number, [b"REDRAFT", b"EXTEND", key, part] if portion.start else store_call(key, part, 0, ())
         elif record.startswith(_PLAIN_STRING):
-            yield number, [b"MSET", key, record[1:]]
+            yield number, (key, record[1:])
         else:
             yield number, store_call(key, record, 0, ())
