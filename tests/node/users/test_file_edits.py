@@ -81,7 +81,7 @@ def test_an_edit_that_waits_for_a_majority_does_not_undo_a_later_change(users: U
     restart(fleet, 3, *users.options)
     fleet.pass_time(PROPOSAL_TIMEOUT_MS - 1000)
     results = []
-    fleet[3].node.user_service._editor.submit(lambda _: {b"app": None}, results.append)
+    fleet[3].node.user_service.editor.submit(lambda _: {b"app": None}, results.append)
     fleet.pass_time(1500)
     fleet.heal()
     fleet.pass_time(3000)
