@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING
 from redraft.ids import NodeId
 from sim.events import MS, SECOND
 from sim.invariants import require
-from sim.machine import Speeds
 from sim.single_request import SingleRequest
 
 if TYPE_CHECKING:
@@ -119,7 +118,7 @@ class DirectoryChaos:
             return False  # peers that have not heard from the original could accept the clone
         if cluster.events.now_ns < cluster.network.huge_until_ns + 2 * SECOND:
             return False  # its pongs may be queued behind a huge value
-        if machine.speeds.job_ns != Speeds().job_ns:
+        if max(machine.speeds.job_ns) > SECOND:
             return False  # its disk may count as hung, and a clone may replace a node that has closed its links
         if machine.stalled_ns() > SECOND // 4:
             return False  # the stall continues, and a clone may replace a silent node
