@@ -149,7 +149,7 @@ def test_a_broken_link_resumes_at_its_offset(
 def test_a_missing_password_or_invalid_source_is_reported(server: Server, source: RedisServer) -> None:
     target = ("-a", f"127.0.0.1:{server.port}", "--existing", "replace", "--cut-over", 1)
     url = f"redis://127.0.0.1:{source.port}"
-    TypedConnection(source.port)("CONFIG", "SET", "requirepass", "word")
+    (admin := TypedConnection(source.port))("CONFIG", "SET", "requirepass", "word")
     status, output = redraft("import", url, *target)
     assert status == 4
     assert "NOAUTH" in output
@@ -158,6 +158,10 @@ def test_a_missing_password_or_invalid_source_is_reported(server: Server, source
         assert status == 0, output
         assert "word" not in output.replace("other passwords", "")
     status, output = redraft("import", f"redis://127.0.0.1:{server.port}", *target)
+    assert status == 4
+    assert "the source is a redraft cluster; use redraft standby" in output
+    admin("ACL", "SETUSER", "default", "-psync")
+    status, output = redraft("import", url, "--source-password", "word", *target)
     assert status == 4
     assert "; see --scan" in output
 
