@@ -105,9 +105,7 @@ class Indexer:
         with suppress(ColdReadError):  # the replica has halted
             for index in behind:
                 if self.awaited or index.is_awaited or len(index.stale) > MAX_STALE_KEYS:
-                    goal = index.reindexed + written
-                    while index.reindexed < goal and index.stale and not index.lacks_memory:
-                        index.step()
+                    index.keep_pace(written)
         if behind:
             self._slices.enqueue(self._take_turn)
         else:

@@ -26,7 +26,7 @@ from redraft.node.transactions.continuations import Continuations
 from redraft.node.transactions.execution import MAX_UNIT_BYTES, TOO_LARGE, Execution, UnitState
 from redraft.node.transactions.footprint import shards_of
 from redraft.node.transactions.operation import Operation
-from redraft.node.transactions.prediction.calls import Continuing
+from redraft.node.transactions.prediction.calls import Continuing, RunAborted
 from redraft.node.transactions.prediction.coverage import Discovered
 from redraft.node.transactions.sections import EXEC, MULTI
 from redraft.node.transactions.splitting import ERRORS, ReplyMerger, SubRequest, all_shards_merger, split_by_keys
@@ -114,6 +114,7 @@ class Pipeline(Operation):
 
     _continuations: Continuations | None = None
     _repeats = 0
+    _has_keyless_effects = False
 
     def __init__(
         self,
@@ -240,6 +241,7 @@ class Pipeline(Operation):
                 if not (is_routed and execution.is_watch_intact(watcher, shard)):
                     return NIL_ARRAY
         replies: list[Reply] = []
+        earlier_effects = execution.keyless_effects
         for command, argv, database, answer in unit.steps:
             if command.is_coordinated:
                 self._continuations = self._continuations or Continuations(execution, self.session, self._continuing())
@@ -252,16 +254,19 @@ class Pipeline(Operation):
                 execution.defer(partial(_store_answer, replies, len(replies), answer))
                 execution.publishes |= PUBLISHES in command.traits
                 replies.append(None)
+        if execution.keyless_effects > earlier_effects and self._continuations and self._continuations.calls:
+            self._has_keyless_effects = True
+            raise RunAborted
         return replies if unit.is_transaction else replies[0]
 
     def _continuing(self) -> Continuing:
-        """A script or a keyless write may create or drop an index, so a snapshot would not outlast the operation."""
+        """A keyless write may create or drop an index, so a snapshot would not outlast the operation. Only a run shows
+        whether a script makes one."""
         commands = {step.command for unit in self._units for step in unit.steps}
-        if self._postponed or any(
-            each.has_inner_calls or (each.kind is Kind.DATA_WRITE and not each.has_keys) for each in commands
-        ):
+        writes = [each for each in commands if each.kind is Kind.DATA_WRITE and not each.has_inner_calls]
+        if self._postponed or self._has_keyless_effects or not all(each.has_keys for each in writes):
             return Continuing.NEVER
-        if any(each.kind is not Kind.DATA_READ for each in commands):
+        if any(each.kind is not Kind.DATA_READ or each.has_inner_calls for each in commands):
             return Continuing.ONCE
         return Continuing.AGAIN if self._repeats else Continuing.REPEATABLY
 

@@ -74,6 +74,8 @@ class Execution:
     """Collects the effects of one run. `close` rolls the local replicas back."""
 
     continuing = Continuing.NEVER
+    keyless_effects = 0
+    """How many of the `key_effects` name no key."""
 
     def __init__(
         self,
@@ -291,6 +293,7 @@ class Execution:
                 effects.append((database, argv))
                 if changes_data or not command.internal:
                     self._key_effects.append((command, argv, database))
+                    self.keyless_effects += not command.has_keys
                 self._unit_bytes += sum(map(len, argv))
                 if self._unit_bytes > MAX_UNIT_BYTES:
                     raise _Refused(TOO_LARGE)

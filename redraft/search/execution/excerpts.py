@@ -67,7 +67,7 @@ class Excerpter:
             for term, documents, _ in (yield from matcher.scored(table, matches, 1.0)):
                 score, positions = rounded_idf(statistics, term.number) if statistics else 1.0, documents.nonzero()[0]
                 for searched, column, codes in (yield from term.codes(table)):
-                    for rows, owners in column.rows_of(positions) if searched.kind == TEXT else ():
+                    for rows, owners in column.divided_rows_of(positions) if searched.kind == TEXT else ():
                         found = numpy.isin(column.values[rows], codes).nonzero()[0]
                         yield 40 + (len(rows) + len(codes)) / 100
                         for at in found:

@@ -223,11 +223,11 @@ class Phrase(AllOf):
         for column in [table.columns[TERMS, each.name] for each in self._fields]:
             codes = [*map(column.code_of, self._words)]
             yield len(codes)
-            for rows, owners in column.rows_of(positions) if -1 not in codes else ():
-                words = column.values[rows]
-                starts = ((words[:-last] == codes[0]) & (owners[:-last] == owners[last:])).nonzero()[0]
+            for rows, owners in column.divided_rows_of(positions) if -1 not in codes else ():
+                starts = (column.values[rows] == codes[0]).nonzero()[0]
+                starts = starts[rows[starts] + last < column.starts[positions[owners[starts]] + 1]]
                 for offset in range(1, len(codes)):
-                    if not len(starts := starts[words[starts + offset] == codes[offset]]):
+                    if not len(starts := starts[column.values[rows[starts] + offset] == codes[offset]]):
                         break
                     yield 3 + len(starts) / 200
                 found[positions[owners[starts]]] = True

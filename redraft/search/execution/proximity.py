@@ -6,18 +6,18 @@ the document's index in its batch in the high bits, so that one binary search se
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import pairwise
 
 import numpy
 
 from redraft.search.execution.matchers import AllOf, AnyOf, Cost, Mask, Matcher, Optional, Weighted
-from redraft.search.index.columns import NOTHING, Array, starts_of
+from redraft.search.index.columns import NOTHING, Array
 from redraft.search.index.layouts import GAP, TERMS
 from redraft.search.index.segments import Table
 from redraft.search.schema import TEXT, Field
-from redraft.search.work import Steps
+from redraft.search.work import Steps, spans
 
 BATCH_WORDS = 4096
 VALUE_DISTANCE = 100
@@ -31,20 +31,17 @@ _Measure = Callable[[list[Array], int], Steps[Array]]
 """Given each operand's sorted places and the number of documents, returns a number for each document."""
 
 
-def _numbered_words(table: Table, fields: Sequence[Field], positions: Array) -> Steps[dict[bytes, tuple[Array, Array]]]:
-    """By field, the codes and places of all words of some documents."""
-    found, last = {}, numpy.arange(len(positions)) << _SHIFT
+def _numbered_words(table: Table, fields: Sequence[Field], positions: Array) -> Iterator[tuple[bytes, Array, Array]]:
+    """All words of some documents, a few thousand at a time: their field, their codes and their places."""
+    last = numpy.arange(len(positions)) << _SHIFT
     for field in fields:
         column = table.columns[TERMS, field.name]
-        lengths = column.starts[positions + 1] - column.starts[positions]
-        starts = starts_of(lengths)
-        codes = column.values[numpy.arange(starts[-1]) + (column.starts[positions] - starts[:-1]).repeat(lengths)]
-        gaps = ((lengths > 1) * (VALUE_DISTANCE - 1)).repeat(lengths)
-        numbers = numpy.append(0, numpy.where(codes == column.code_of(GAP), gaps, 1).cumsum())
-        found[field.name] = codes, numbers[1:] + (last - numbers[starts[:-1]]).repeat(lengths)
-        last = last + numpy.diff(numbers[starts])
-        yield 40 + len(codes) / 30
-    return found
+        gaps = (column.starts[positions + 1] - column.starts[positions] > 1) * (VALUE_DISTANCE - 1)
+        for rows, owners in column.divided_rows_of(positions, 2 * BATCH_WORDS):
+            codes, starts = column.values[rows], owners.searchsorted(numpy.arange(len(positions) + 1))
+            numbers = numpy.append(0, numpy.where(codes == column.code_of(GAP), gaps[owners], 1).cumsum())
+            yield field.name, codes, numbers[1:] + (last - numbers[starts[:-1]])[owners]
+            last = last + numpy.diff(numbers[starts])
 
 
 def _measured(
@@ -68,49 +65,60 @@ def _measured(
         yield 5 + len(positions) / 200
     cuts = numpy.diff(sizes.cumsum() // BATCH_WORDS, prepend=-1).nonzero()[0].tolist()
     for first, end in pairwise([*cuts, len(positions)]):
-        words, places = (yield from _numbered_words(table, fields, batch := positions[first:end])), []
-        for own in wanted:
-            found = NOTHING
-            for name, codes, documents in own:
-                more = words[name][1][numpy.isin(words[name][0], codes)]
-                found = _union(found, more[documents[batch[more >> _SHIFT]]])
-                yield 40 + (len(words[name][0]) + len(codes)) / 100
-            places.append(found)
+        batch, parts, places = positions[first:end], [list[Array]() for _ in wanted], []
+        for name, words, numbered in _numbered_words(table, fields, batch):
+            yield 40 + len(words) / 30
+            for own, found in zip(wanted, parts, strict=True):
+                is_wanted = numpy.zeros(len(words), bool)
+                for _, codes, documents in [each for each in own if each[0] == name]:
+                    at = numpy.isin(words, codes).nonzero()[0]
+                    is_wanted[at[documents[batch[numbered[at] >> _SHIFT]]]] = True
+                    yield 40 + (len(words) + len(codes)) / 100
+                found.append(numbered[is_wanted])
+        for found in parts:
+            places.append(_joined(found))
+            yield 5 + len(places[-1]) / 400
         results[batch] = yield from measure(places, len(batch))
     return results
 
 
-def _union(one: Array, other: Array) -> Array:
-    if not len(one):
-        return other
-    (both := numpy.append(one, other)).sort(kind="stable")
-    return both.compress(numpy.append(True, both[1:] != both[:-1]))
+def _joined(parts: list[Array]) -> Array:
+    (places := numpy.concatenate([NOTHING, *parts])).sort(kind="stable")
+    return places
 
 
 def _next(places: Array, starts: Array) -> Array:
     """The first place at or after each start."""
-    return numpy.append(places, _END)[places.searchsorted(starts)]
+    at = places.searchsorted(starts)
+    return numpy.where(at < len(places), places.take(at, mode="clip") if len(places) else 0, _END)
 
 
-def _owners(places: Array, documents: int) -> Array:
-    (mask := numpy.zeros(documents, bool))[places >> _SHIFT] = True
-    return mask
+def _counts(places: Array, documents: int) -> Array:
+    """How many of the places each document has."""
+    return numpy.diff(places.searchsorted(numpy.arange(documents + 1) << _SHIFT))
 
 
 def _are_close(slop: int, in_order: bool, operands: list[Array], documents: int) -> Steps[Array]:
     """Try the shortest window from every place. An operand without words in a document does not count there."""
-    starts, counts = NOTHING, numpy.zeros(documents, int)
+    counts, presences = numpy.zeros(documents, int), []
     for places in operands:
-        starts = _union(starts, places)
-        yield 10 + len(starts) / 50
-    ends, owners = starts, starts >> _SHIFT
-    for places in operands:
-        counts += (is_present := _owners(places, documents))
-        ends = numpy.where(is_present[owners], numpy.maximum(ends, _next(places, ends if in_order else starts)), ends)
-        yield 20 + len(starts) / 25
-    if not in_order:  # one word cannot stand for all operands
-        ends = numpy.maximum(ends, _next(starts, starts + 1))
-    return _owners(starts[ends - starts - counts[owners] < slop], documents) | (counts < 2)
+        presences.append(_counts(places, documents) > 0)
+        counts += presences[-1]
+        yield 10 + documents / 50
+    found, all_starts = counts < 2, numpy.concatenate(operands)
+    for span in spans(len(all_starts), BATCH_WORDS):
+        starts = ends = all_starts[span]
+        owners, following = starts >> _SHIFT, numpy.full(len(starts), _END)
+        for places, is_present in zip(operands, presences, strict=True):
+            nearest = _next(places, ends if in_order else starts)
+            ends = numpy.where(is_present[owners], numpy.maximum(ends, nearest), ends)
+            if not in_order:
+                following = numpy.minimum(following, _next(places, starts + 1))
+            yield 25 + len(starts) / 15
+        if not in_order:  # one word cannot stand for all operands
+            ends = numpy.maximum(ends, following)
+        found[owners[ends - starts - counts[owners] < slop]] = True
+    return found
 
 
 class Close(AllOf):
@@ -134,10 +142,13 @@ def _squared_distances(operands: list[Array], documents: int) -> Steps[Array]:
     for places in operands:
         nearest = numpy.full(documents, ANY_SLOP)
         for one, other in ((places, previous), (previous, places)):
-            numpy.minimum.at(nearest, one >> _SHIFT, _next(other, one) - one)
+            for some in map(one.__getitem__, spans(len(one), BATCH_WORDS)):
+                numpy.minimum.at(nearest, some >> _SHIFT, _next(other, some) - some)
+                yield 15 + len(some) / 20
         sums += numpy.square(numpy.where(nearest < ANY_SLOP, nearest, 0.0))
-        previous = _union(previous[~_owners(places, documents)[previous >> _SHIFT]], places)
-        yield 50 + len(previous) / 15
+        is_kept = (_counts(places, documents) == 0).repeat(_counts(previous, documents))
+        previous = _joined([previous[is_kept], places])
+        yield 30 + (len(is_kept) + len(places)) / 400
     return sums
 
 

@@ -14,12 +14,12 @@ from redraft.common import portable_math
 from redraft.search.execution.binding import Binding
 from redraft.search.execution.matchers import Scored
 from redraft.search.execution.proximity import penalties
-from redraft.search.index.columns import STEP_VALUES, Array
+from redraft.search.index.columns import STEP_TERMS, STEP_VALUES, Array
 from redraft.search.index.layouts import EMPTY, GAP, SCORE, TERMS
 from redraft.search.index.segments import Table
 from redraft.search.messages import Statistics
 from redraft.search.schema import Schema
-from redraft.search.work import Steps
+from redraft.search.work import Steps, spans
 
 K1, B = 1.2, 0.75
 
@@ -106,12 +106,20 @@ class Scorer:
         """The weighted count of each document's most frequent word."""
         found = numpy.zeros(len(matches))
         for position in matches.nonzero()[0]:
-            weighted: dict[bytes, float] = {}
+            weighted, top = dict[bytes, float](), 0.0
             for field in self._fields:
                 column = table.columns[TERMS, field.name]
-                codes = column.values[column.starts[position] : column.starts[position + 1]].tolist()
-                for word, count in Counter(map(column.terms.__getitem__, codes)).items():
-                    weighted[word] = weighted.get(word, 0.0) + field.weight * count
-                yield 3 + len(codes) / 4
-            found[position] = max((weighted | {GAP: 0, EMPTY: 0}).values())
+                codes, counts = column.values[column.starts[position] : column.starts[position + 1]], Counter[int]()
+                for span in spans(len(codes), STEP_TERMS):
+                    counts.update(codes[span].tolist())
+                    yield 3 + (span.stop - span.start) / 8
+                while size := min(len(counts), STEP_TERMS):
+                    for _ in range(size):
+                        code, count = counts.popitem()
+                        word = column.terms[code]
+                        total = weighted[word] = weighted.get(word, 0.0) + field.weight * count
+                        if total > top and word not in (GAP, EMPTY):
+                            top = total
+                    yield size / 4
+            found[position] = top
         return found

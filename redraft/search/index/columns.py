@@ -97,7 +97,7 @@ class Column:
         """Divide `positions` into single documents with more than `size` values (True), and the runs between them."""
         first = 0
         if not self.is_single and len(self.values) > size:
-            for at in (numpy.diff(self.starts)[positions] > size).nonzero()[0].tolist():
+            for at in (self.starts[1:][positions] - self.starts[positions] > size).nonzero()[0].tolist():
                 yield slice(first, at), False
                 yield slice(at, first := at + 1), True
         yield slice(first, len(positions)), False

@@ -357,6 +357,15 @@ class Index:
         self._lead = max(self._lead + min(work, 10 * STEP_WORK), -STEP_WORK)  # more is mostly deferred
         return abs(work)
 
+    def keep_pace(self, keys: int) -> None:
+        """Index this many stale keys, with a share of the segments' work that doubles with each unsealed one. Raises
+        ColdReadError."""
+        goal = self.reindexed + keys
+        while self.reindexed < goal and self.stale and not self.lacks_memory:
+            share = min(self._follow(), 10 * STEP_WORK) * 2 ** max(0, len(self._unsealed) - 2)
+            while share > 0 and self.needs_maintenance:
+                share -= self._maintain()
+
     def _maintain(self) -> float:
         if self.old_values.released:
             self.old_values.prune(64)

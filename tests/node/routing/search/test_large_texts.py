@@ -6,10 +6,12 @@ import json
 from random import Random
 from unittest import mock
 
+import pytest
+
 from redraft.search.index import layouts
 from redraft.search.index.contents import Index
 from redraft.search.index.encoding import encode
-from redraft.search.work import NO_LIMIT
+from redraft.search.work import NO_LIMIT, Work
 from support.search_samples import small_sizes
 
 
@@ -59,3 +61,37 @@ def test_a_large_text_is_indexed_in_short_steps_and_only_in_its_last_version(wor
             steps.append(index.step())
     lengths = [len(each.args[0]) for each in words_of.call_args_list]
     assert (sum(lengths), max(lengths) < 5000, max(steps) < 600) == (len(text), True, True)
+
+
+@pytest.mark.parametrize(
+    ("query", "options", "total"),
+    [
+        ('"left right"', "", 1), ('"right left"', "", 0), ('"last first"', "", 0), ("left right", "SLOP 0", 1),
+        ("left last", "SLOP 91807", 1), ("left last", "SLOP 91806", 0), ("w2 w1", "SLOP 6 INORDER", 0),
+        ("w1 w2", "SCORER TFIDF", 1), ("left", "SUMMARIZE", 1),
+    ],
+)  # fmt: skip
+def test_a_large_text_is_searched_in_short_steps(client, query, options, total):
+    words = [f"w{n % 9}" for n in range(99_999)]
+    words[8191:8193] = "left", "right"  # in two steps
+    client("FT.CREATE i SCHEMA t TEXT")
+    client("HSET", "k", "t", " ".join(["first", *words[1:], "last"]))
+    client("HSET l t first")
+    steps = []
+    with mock.patch.object(Work, "charge", lambda self, units: steps.append(units)):
+        assert client("FT.SEARCH", "i", query, *options.split(), "TIMEOUT", 9999)[0] == total
+    assert max(steps) < 700
+
+
+def test_keeping_pace_with_a_write_does_not_seal_a_whole_segment(world, client):
+    client("FT.CREATE i SCHEMA t TEXT")
+    client.pipeline(*[f"HSET {n} t {'x,y,z,' * 30_000}" for n in range(3)], "HSET k t d")
+    index = Index(*next(iter(contents(world))))
+    index.is_built = True
+    for key in (b"0", b"1", b"2"):
+        index.mark(key)
+        index.catch_up(1)
+        index.close_draft()
+    index.mark(b"k")
+    index.keep_pace(1)
+    assert (index.size, [each.is_sealed for each in index.segments]) == (4, [False] * 3)

@@ -81,9 +81,20 @@ def test_a_transaction_sees_its_writes_before_a_long_search_but_not_those_after(
     assert call.replies()[-1] == [0, [1, b"item:4", [b"price", b"1"]], 1]
 
 
-def test_a_search_keeps_its_reply_if_its_transaction_then_flushes(call):
-    expected = call(SEARCH)
-    assert call("MULTI", SEARCH, ("EVAL", "return redis.call('FLUSHALL')", 0), "EXEC") == [expected, b"OK"]
+def test_a_long_search_beside_a_script_runs_after_their_transaction(call):
+    script = "EVAL", "return redis.call('HINCRBY', 'item:4', 'n', 1)", 0
+    with mock.patch("redraft.node.routing.search.reading.SHORT_WORK", 1), suspended():
+        call.send("MULTI", script, "FT.SEARCH shop hat RETURN 1 n", script, "EXEC")
+        assert call.replies()[4:] == []
+        assert Caller(call.fleet)("HGET item:4 n") == b"2"
+    assert call.replies()[-1] == [1, [1, b"item:4", [b"n", b"1"]], 2]
+
+
+@pytest.mark.parametrize("line", ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1", "FT.DROPINDEX shop"])
+def test_a_search_keeps_its_reply_if_a_script_in_its_transaction_drops_the_index(call, line):
+    expected, script = call(SEARCH), ("EVAL", "return redis.call(unpack(ARGV))", 0, *line.split())
+    with mock.patch("redraft.node.routing.search.reading.SHORT_WORK", 1):
+        assert call("MULTI", SEARCH, script, "EXEC") == [expected, b"OK"]
 
 
 def test_a_search_keeps_a_document_that_a_field_ttl_takes_out_of_the_index(call):
