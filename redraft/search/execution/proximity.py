@@ -98,6 +98,16 @@ def _counts(places: Array, documents: int) -> Array:
     return numpy.diff(places.searchsorted(numpy.arange(documents + 1) << _SHIFT))
 
 
+def _distinct_places(operands: list[Array], first: int, count: int) -> Steps[Array]:
+    """Up to `count` places from `first` on that any operand has, in order."""
+    found = NOTHING
+    for places in operands:
+        both = _joined([found, places[places.searchsorted(first) :][:count]])
+        found = both.compress(numpy.diff(both, prepend=-1) > 0)[:count]
+        yield 15 + len(both) / 100
+    return found
+
+
 def _are_close(slop: int, in_order: bool, operands: list[Array], documents: int) -> Steps[Array]:
     """Try the shortest window from every place. An operand without words in a document does not count there."""
     counts, presences = numpy.zeros(documents, int), []
@@ -105,19 +115,18 @@ def _are_close(slop: int, in_order: bool, operands: list[Array], documents: int)
         presences.append(_counts(places, documents) > 0)
         counts += presences[-1]
         yield 10 + documents / 50
-    found, all_starts = counts < 2, numpy.concatenate(operands)
-    for span in spans(len(all_starts), BATCH_WORDS):
-        starts = ends = all_starts[span]
-        owners, following = starts >> _SHIFT, numpy.full(len(starts), _END)
+    found, first = counts < 2, 0
+    while first < _END:
+        starts = ends = yield from _distinct_places(operands, first, BATCH_WORDS + 1)
+        owners = starts >> _SHIFT
         for places, is_present in zip(operands, presences, strict=True):
             nearest = _next(places, ends if in_order else starts)
             ends = numpy.where(is_present[owners], numpy.maximum(ends, nearest), ends)
-            if not in_order:
-                following = numpy.minimum(following, _next(places, starts + 1))
-            yield 25 + len(starts) / 15
+            yield 20 + len(starts) / 25
         if not in_order:  # one word cannot stand for all operands
-            ends = numpy.maximum(ends, following)
+            ends = numpy.maximum(ends, _next(starts, starts + 1))
         found[owners[ends - starts - counts[owners] < slop]] = True
+        first = int(starts[-1]) if len(starts) > BATCH_WORDS else _END  # the last is tried again with its successor
     return found
 
 

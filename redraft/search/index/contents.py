@@ -362,9 +362,9 @@ class Index:
         ColdReadError."""
         goal = self.reindexed + keys
         while self.reindexed < goal and self.stale and not self.lacks_memory:
-            share = min(self._follow(), 10 * STEP_WORK) * 2 ** max(0, len(self._unsealed) - 2)
+            share = min(self._follow(), 10 * STEP_WORK)
             while share > 0 and self.needs_maintenance:
-                share -= self._maintain()
+                share -= self._maintain() * 0.5 ** max(0, len(self._unsealed) - 2)
 
     def _maintain(self) -> float:
         if self.old_values.released:

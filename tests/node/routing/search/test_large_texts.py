@@ -83,6 +83,16 @@ def test_a_large_text_is_searched_in_short_steps(client, query, options, total):
     assert max(steps) < 700
 
 
+def test_the_work_for_slop_is_linear_in_the_operands_that_match_the_same_words(client):
+    def work(operands):
+        with mock.patch.object(Work, "charge") as charge:
+            assert client("FT.SEARCH", "i", "x " * operands, "SLOP", 0, "NOCONTENT", "TIMEOUT", 9999) == [1, b"k"]
+        return sum(each.args[0] for each in charge.call_args_list)
+
+    client.pipeline("FT.CREATE i SCHEMA t TEXT", f"HSET k t {'x,' * 5000}", "FT.SEARCH i x NOCONTENT")
+    assert work(20) < 5 * work(5)
+
+
 def test_keeping_pace_with_a_write_does_not_seal_a_whole_segment(world, client):
     client("FT.CREATE i SCHEMA t TEXT")
     client.pipeline(*[f"HSET {n} t {'x,y,z,' * 30_000}" for n in range(3)], "HSET k t d")
@@ -95,3 +105,16 @@ def test_keeping_pace_with_a_write_does_not_seal_a_whole_segment(world, client):
     index.mark(b"k")
     index.keep_pace(1)
     assert (index.size, [each.is_sealed for each in index.segments]) == (4, [False] * 3)
+
+
+def test_keeping_pace_does_less_as_the_unsealed_segments_get_fewer(world, client):
+    client.pipeline("FT.CREATE i SCHEMA t TEXT", *[f"HSET {n} t x" for n in range(21)])
+    index = Index(*next(iter(contents(world))))
+    index.is_built = True
+    for n in range(20):
+        index.mark(b"%d" % n)
+        index.catch_up(1)
+        index.close_draft()
+    index.mark(b"20")
+    index.keep_pace(1)
+    assert 2 < [each.is_sealed for each in index.segments].count(False) < 20
