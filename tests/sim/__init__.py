@@ -28,4 +28,5 @@ The workloads and their checks:
 * `search_workload`: a search shows one instant that includes every acknowledged write.
 * `pubsub`, `keyspace_events`, `caching`: messages, events and invalidations. They have their own clients, because
   `streams` could not match their replies to commands.
+* `standby`: a second cluster and a PSYNC follower copy the first.
 """

@@ -33,6 +33,8 @@ from sim.watched import ClockJump
 from sim.wires import Network
 
 if TYPE_CHECKING:
+    from redraft.node.replication.standby.link import Connection
+    from redraft.shard.shard import Shard
     from sim.cache_budgets import CacheBudgets
     from sim.long_scripts import LongScripts
 
@@ -70,8 +72,9 @@ class Cluster:
         small_pieces: bool = False,
         shards: int = 1,
         copies: int = 0,
+        events: Events | None = None,
     ) -> None:
-        """`copies` is the number of replicas per shard; 0 means all nodes."""
+        """`copies` is the number of replicas per shard; 0 means all nodes. `events` are those of another cluster."""
         # Make a flush span many ticks, interleaved with writes.
         flusher.SLICE_UNITS, flusher.SLICE_NS = 8, 0
         # Do the same for a migration of a few dozen keys.
@@ -97,7 +100,13 @@ class Cluster:
         """Whether the run includes slot migrations."""
         self.focus = FIRST_SHARD_GROUP
         """The shard whose leader the next fault targets. It varies if there are several."""
-        self.events = Events()
+        self.events = events or Events()
+        self.trace_offset = 100 if events else 0
+        """Added to the machines' numbers in a trace."""
+        self.dial: Callable[[Machine, str], Connection] | None = None
+        """Connects a machine to another cluster (`sim.standby`)."""
+        self.on_applied: Callable[[Machine, Shard], None] | None = None
+        """Called after a replica has applied an entry."""
         self.network = Network(self.events, self.random("network"))
         self.settings = {**SETTINGS, **(settings or {})}
         self.rare_flushes = rare_flushes

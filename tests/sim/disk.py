@@ -31,7 +31,7 @@ from redraft.values.pages.store import PAGE_PREFIX
 from sim.full_disks import DiskSpace
 from sim.log_store import SimGroupLog
 from sim.stored_values import records_of
-from support.derived_files import FaultyDerivedFiles, MemoryDerivedFiles
+from support.derived_files import CrashingDerivedFiles, FaultyDerivedFiles
 from support.memory_checkpoint import MemoryCheckpoint
 from support.memory_log import MemoryStorage
 from support.pages import check_pages
@@ -103,7 +103,7 @@ class Disk:
         self.durable = {group: MemoryStorage() for group in groups}
         self.images = {group: Image(group=group) for group in groups if group != METADATA_GROUP}
         self.index_files: dict[GroupId, FaultyDerivedFiles] = {}
-        self.effect_files: dict[GroupId, MemoryDerivedFiles] = {}
+        self.effect_files: dict[GroupId, CrashingDerivedFiles] = {}
         """`copy` leaves them out, so that an old image meets newer files."""
         self._unsynced: list[Operation] = []
         self.fails = False
@@ -192,6 +192,8 @@ class Disk:
         if self._is_aside:
             self.power_lost()
         self.sync()
+        for files in self.effect_files.values():
+            files.crash(power=False)
 
     def power_lost(self, *, all_is_lost: bool = False) -> None:
         """Discard the unsynced batches, except for a random prefix."""
@@ -203,6 +205,8 @@ class Disk:
         self._is_aside = False
         for group in self.groups:
             self.logs[group] = copy_of(self.durable[group])
+        for files in self.effect_files.values():
+            files.crash(power=True)
 
     def save_boot_history(self, data: bytes) -> None:
         """Durably replace the boot history file."""
@@ -276,7 +280,7 @@ class SimShardStorage:
         """The image key of a page that this process does not find, although all checksums are right."""
         self.load_error = self.loaded_stamp = ""
         self.index_files = disk.index_files.setdefault(group, FaultyDerivedFiles(f"{disk.born_ns}/{group}"))
-        self.effect_files = disk.effect_files.setdefault(group, MemoryDerivedFiles())
+        self.effect_files = disk.effect_files.setdefault(group, CrashingDerivedFiles(f"{disk.born_ns}/{group}/effects"))
         self._damage_stops_flushes = False
         self._damage_is_found = False
 

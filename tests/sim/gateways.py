@@ -100,6 +100,7 @@ class GatewayMachine(Machine):
             settings, self.clock, random, description, self.address, factories, self.level
         )
         self.node.cluster = self.node.cluster._replace(secret=SECRET)
+        self._provide_dial()
         self._rafts = ((METADATA_GROUP, self.node.config.raft),)
         self.up, self.starting, self.inbox, self.ends = True, False, deque(), {}
         self._tick_waits = self._in_tick = self._background_waits = False

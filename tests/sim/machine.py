@@ -325,6 +325,7 @@ class Machine:
                 factories=self._factories(),
             )
             node.process = self.space
+            self._provide_dial()
             node.transactions._messenger.inbox = WatchedInbox(self)
             node.scripting.busy.poll_sockets = self._serve_while_busy
             self.with_long_scripts = []
@@ -384,6 +385,10 @@ class Machine:
         self.keeper.poll()
         self.wake()
         self.cluster.changed(self)
+
+    def _provide_dial(self) -> None:
+        if self.cluster.dial is not None:
+            self.node.replication.driver.dial = partial(self.cluster.dial, self)
 
     def _load_shards(self, cache_bytes: int) -> dict[GroupId, Stored]:
         """Load the images, which share the budget."""

@@ -36,6 +36,7 @@ from sim.quiescence_mutations import QUIESCENCE_MUTATIONS
 from sim.search_mutations import SEARCH_MUTATIONS
 from sim.shard_mutations import SHARD_MUTATIONS
 from sim.sick_mutations import SICK_MUTATIONS
+from sim.standby.mutations import STANDBY_MUTATIONS
 from sim.transaction_mutations import TRANSACTION_MUTATIONS
 
 MAX_SEEDS = 150
@@ -66,6 +67,7 @@ MUTATIONS = (
     *PAGE_MUTATIONS,
     *SEARCH_MUTATIONS,
     *FIELD_MUTATIONS,
+    *STANDBY_MUTATIONS,
     Mutation("vote-not-synced", "a vote is sent before it is durable", (
         ("raft/member.py", "ready.must_sync = True", "ready.must_sync = bool(ready.entries or ready.snapshot)"),
         ("node/shards/ready_loop.py", "is_one_phase = False\n", "raft.advance(ready)\n"),

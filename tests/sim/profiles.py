@@ -5,7 +5,8 @@ A fixed parameter is still drawn, so the seed's other draws do not change. Profi
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from upgrade.releases import RELEASES
@@ -70,6 +71,25 @@ PROFILES: dict[str, dict[str, Any]] = {
             "move",
         },
     },
+    # Two clusters (`sim.standby`), with common faults and occasional migrations. For long soaks, put "light" first.
+    "standby": {
+        "standby": True, "evicts": False, "migrations": True, "migration_workloads": False, "clients": 1,
+        "client_pause_ns": 4 * SECOND, "slowdown": 6, "timings": ((400, 1600),), "times_differ": False,
+        "fault_interval_ns": 15 * SECOND, "commit_fault_interval_ns": 40 * SECOND, "shard_counts": (1, 1, 2, 2, 3),
+        "migration_interval_ns": 40 * SECOND, "replica_move_interval_ns": 60 * SECOND,
+        "faults": {
+            "commit_step", "kill", "power", "blackout", "stop", "pause", "halves", "one_way", "break", "break_clients",
+            "transfer", "flush", "slow_disk", "move", "resize_cache", "link", "switchover_step",
+        },
+    },
+    # These follow "standby".
+    "fixed-roles": {"changes_roles": False},
+    "switchovers": {"changes_roles": True, "procedures": ("switch_over",), "procedure_interval_ns": 3 * SECOND},
+    "promotions": {"changes_roles": True, "procedures": ("promote",), "procedure_interval_ns": 5 * SECOND},
+    "outages": {"procedures": ("outage",), "procedure_interval_ns": 5 * SECOND, "retained_effects_bytes": 20_000},
+    "psync": {"psync": True},
+    "busy-accounts": {"account_pause_ns": SECOND},
+    "all-faults": {"faults": set()},
     "replica-counts": {"changes_replicas": True},
     # The features of `sim.feature_pairs` at once, with few faults. Add --shards and --copies.
     "all-features": {
@@ -154,6 +174,23 @@ def use_profiles(names: Iterable[str]) -> None:
     _fixed.clear()
     for name in names:
         _fixed.update(PROFILES[name])
+
+
+@contextmanager
+def overriding(parameters: dict[str, Any]) -> Iterator[None]:
+    """Fix some parameters for a while, whatever the profiles say."""
+    before = dict(_fixed)
+    _fixed.update(parameters)
+    try:
+        yield
+    finally:
+        _fixed.clear()
+        _fixed.update(before)
+
+
+def has_standby() -> bool:
+    """Whether runs have two clusters."""
+    return parameter("standby", False)
 
 
 def draws_scenarios() -> bool:

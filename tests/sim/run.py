@@ -23,7 +23,7 @@ from sim.continuous_workload import ContinuousWorkload
 from sim.cross_slot import CrossSlotWorkload
 from sim.crowd_workload import CrowdWorkload
 from sim.cutover_races import CutoverRaces
-from sim.events import MS, SECOND
+from sim.events import MS, SECOND, Events
 from sim.evicted_hashes import EvictedHashes
 from sim.expiry import Expiry
 from sim.expiry_events import ExpiryEvents
@@ -105,6 +105,8 @@ class Outcome(NamedTuple):
     """See `CacheBudgets.counts`; empty in runs without budgets."""
     pairs: dict[Pair, int]
     """See `sim.feature_pairs`; empty in directed scenarios."""
+    standby: dict[str, int]
+    """What happened between two clusters (`sim.standby`); empty in runs with one."""
 
     @staticmethod
     def of(cluster: Cluster, violation: str, cpu_seconds: float) -> Outcome:
@@ -114,7 +116,7 @@ class Outcome(NamedTuple):
         transactions = {"committed": len(logged.committed), "aborted": len(logged.aborted)}
         return Outcome(
             cluster.seed, violation, events.digest(), events.now_ns / SECOND, cpu_seconds, events.count,
-            operations=0, unknown=0, faults={}, errors={}, undecided=0, moves={}, pairs={},
+            operations=0, unknown=0, faults={}, errors={}, undecided=0, moves={}, pairs={}, standby={},
             entries=sum(len(each.committed) for each in facts),
             terms=max(max(each.leaders, default=0) for each in facts),
             shards=len(cluster.first_groups) - 1, nodes=len(cluster.machines), gateways=len(cluster.gateways),
@@ -134,7 +136,7 @@ class Outcome(NamedTuple):
             + (f", {self.gateways} gateways" if self.gateways else "")
             + (f", {self.moves['done']} moves" if self.moves else "")
             + (f", {self.transactions['committed']} cross-shard commits" if self.transactions["committed"] else "")
-            + "".join(f", {count} {name}" for name, count in sorted(self.cache.items()))
+            + "".join(f", {count} {name}" for name, count in sorted((self.cache | self.standby).items()))
         )
 
 
@@ -152,6 +154,7 @@ class Run:
         with_pubsub: bool = False,
         shards: int = 1,
         copies: int = 0,
+        events: Events | None = None,
     ) -> None:
         """`with_pubsub` forces pub/sub clients. `copies` is the number of replicas per shard; 0 means all nodes."""
         random = Random(f"{seed}/run")
@@ -187,7 +190,7 @@ class Run:
         self.cluster = Cluster(
             size, seed, trace=trace, settings=settings, raft_options=raft_options, thorough=thorough,
             rare_flushes=parameter("rare_flushes", random.choice((0.0, 0.0, 0.5))), small_pieces=random.random() < 0.4,
-            shards=shards, copies=copies,
+            shards=shards, copies=copies, events=events,
         )  # fmt: skip
         self.cluster.pools_eagerly = parameter("pools_eagerly", Random(f"{seed}/pools").random() < 0.5)
         self.moves: list[
@@ -327,9 +330,16 @@ class Run:
 
     def go(self, virtual_ns: int) -> None:
         """Run for `virtual_ns`, then let the cluster settle. Raises AssertionError on a violation."""
-        cluster, clients, chaos = self.cluster, self.clients, self.chaos
-        cluster.start()
-        clients.start()
+        self.start()
+        self.cluster.run(virtual_ns)
+        self.end_faults()
+        self.verify()
+
+    def start(self) -> None:
+        """Start the machines, the workloads and the faults."""
+        self.cluster.start()
+        if self.clients.clients:
+            self.clients.start()
         for stream in self.streams:
             stream.start()
         if self.pubsub is not None:
@@ -350,10 +360,13 @@ class Run:
             self.caching.start()
         for recurring in self.recurring:
             recurring.start()
-        chaos.start()
+        self.chaos.start()
         for moves in self.moves:
             moves.start()
-        cluster.run(virtual_ns)
+
+    def end_faults(self) -> None:
+        """Heal all faults, and run until the machines are up."""
+        cluster, chaos = self.cluster, self.chaos
         chaos.stop()
         cluster.run_until(lambda: chaos.copied is None, MAX_COPY_NS, "a node and its clone both keep running")
         for moves in self.moves:
@@ -365,6 +378,10 @@ class Run:
             "a requested shutdown does not finish",
         )  # fmt: skip
         cluster.clear_faults()
+
+    def verify(self) -> None:
+        """Stop the workloads, let the cluster settle, and make the final checks."""
+        cluster, clients, chaos = self.cluster, self.clients, self.chaos
         if self.beyond_disks:
             clients.stop()
             cluster.run(2 * FAULT_FREE_NS)
@@ -466,11 +483,15 @@ def _run(
     copies: int,
 ) -> Outcome:
     began = time.process_time()
-    kinds = {"beyond_drift": beyond_drift, "beyond_disks": beyond_disks, "thorough": thorough}
+    kinds: dict[str, Any] = {"beyond_drift": beyond_drift, "beyond_disks": beyond_disks, "thorough": thorough}
     one = Run(seed, trace=trace, shards=shards, copies=copies, **kinds)
-    cluster, history = one.cluster, one.clients.history
-    violation = violation_of(cluster, lambda: one.go(int(virtual_seconds * SECOND)))
-    outcome = Outcome.of(cluster, violation, time.process_time() - began)
+    violation = violation_of(one.cluster, lambda: one.go(int(virtual_seconds * SECOND)))
+    return outcome_of(one, violation, time.process_time() - began)
+
+
+def outcome_of(one: Run, violation: str, cpu_seconds: float) -> Outcome:
+    """The outcome of a finished run."""
+    outcome, history = Outcome.of(one.cluster, violation, cpu_seconds), one.clients.history
     for recurring in one.recurring:
         if isinstance(recurring, TransactionChaos):
             outcome.transactions.update({f"faults at {step}": count for step, count in recurring.hits.items()})

@@ -25,6 +25,8 @@ Script = Generator[list[Command] | int, list[Any], Any]
 class ScriptedClient:
     """Runs one script. Commands on a broken connection get an UNKNOWN error."""
 
+    host = CLIENTS
+
     def __init__(self, cluster: Cluster, number: int, on_finished: Callable[[ScriptedClient], None]) -> None:
         self._cluster = cluster
         self.number = number
@@ -48,7 +50,7 @@ class ScriptedClient:
         """Replace the connection."""
         self.disconnect()
         self._reader = hiredis.Reader(replyError=ReplyError, notEnoughData=NOTHING)
-        self.machine, self.connection = machine, machine.accept(CLIENTS, self)
+        self.machine, self.connection = machine, machine.accept(self.host, self)
 
     def disconnect(self) -> None:
         """Close the connection, if there is one."""
@@ -94,7 +96,7 @@ class ScriptedClient:
     def _send(self, commands: list[Command]) -> None:
         self.pending, self.call_ns = commands, self._cluster.events.now_ns
         self._cluster.note_event(None, f"client {self.number} sends {commands} to m{self.machine.number}")
-        self._on_replies = self._cluster.on_pipeline(self.machine, commands)
+        self._on_replies = self.machine.cluster.on_pipeline(self.machine, commands)
         if self.connection is None:
             self._complete()
         else:

@@ -23,7 +23,7 @@ def test_recorded_seeds_and_profiles_are_valid() -> None:
 
 
 def test_profiles_fix_only_parameters_that_runs_read() -> None:
-    source = "".join(path.read_text() for path in Path(__file__).parent.glob("*.py"))
+    source = "".join(path.read_text() for path in Path(__file__).parent.rglob("*.py"))
     assert set().union(*PROFILES.values()) <= set(re.findall(r'parameter\(\s*"(\w+)"', source))
 
 

@@ -49,25 +49,25 @@ class Trace:
     def after(self, machine: Machine) -> None:
         """Record a node's state change after an event."""
         found = _state(machine)
-        old = self._states.get(machine.number, "down")
+        old = self._states.get(_number(machine), "down")
         if found != old:
-            self._states[machine.number] = found
-            self._add(TraceEvent(machine.events.now_ns, machine.number, "state", f"{old}  →  {found}"))
+            self._states[_number(machine)] = found
+            self._add(TraceEvent(machine.events.now_ns, _number(machine), "state", f"{old}  →  {found}"))
 
     def message(self, machine: Machine, group: GroupId, message: AnyMessage) -> None:
         """Record an outgoing message."""
         if not self._heartbeats and isinstance(message, Heartbeat | HeartbeatReply):
             return
         other = machine.cluster.machine_of(message.to)
-        to = other.number if other is not None else 0
+        to = _number(other) if other is not None else 0
         where = {FIRST_SHARD_GROUP: "", METADATA_GROUP: "config "}.get(group, f"shard {group} ")
-        self._add(TraceEvent(machine.events.now_ns, machine.number, "send", where + show(message), to))
+        self._add(TraceEvent(machine.events.now_ns, _number(machine), "send", where + show(message), to))
 
     def note_event(self, machine: Machine | None, text: str) -> None:
         """Record a free-form note."""
         if machine is not None:
             self._now_ns = machine.events.now_ns
-        number = 0 if machine is None else machine.number
+        number = 0 if machine is None else _number(machine)
         self._add(TraceEvent(self._now_ns, number, "tell", text))
         if machine is not None and not machine.up and self._states.get(number, "down") != "down":
             self._add(TraceEvent(self._now_ns, number, "state", f"{self._states[number]}  →  down"))
@@ -96,6 +96,10 @@ class Trace:
                 who = f"m{moment.machine} ──▶ m{moment.to}"
             found.append(f"{moment.ns / 1e9:12.6f}  {who:12} {moment.text}")
         return found
+
+
+def _number(machine: Machine) -> int:
+    return machine.cluster.trace_offset + machine.number
 
 
 def _state(machine: Machine) -> str:

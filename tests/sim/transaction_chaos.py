@@ -31,7 +31,7 @@ LONGEST_NS = 4 * SECOND
 class TransactionChaos(RecurringEvents):
     """Arms one fault at a time, and starts a round that may trigger it."""
 
-    def __init__(self, clients: Clients, chaos: Chaos, workload: TransactionWorkload) -> None:
+    def __init__(self, clients: Clients, chaos: Chaos, workload: TransactionWorkload | None) -> None:
         mean_ns = parameter("commit_fault_interval_ns", 5 * SECOND * clients.slowdown)
         super().__init__(clients, chaos, "commit_step", 0.8, mean_ns)
         self._workload = workload
@@ -45,7 +45,8 @@ class TransactionChaos(RecurringEvents):
         if self._chaos.only_loads:
             return False
         self._step, self._skips = self._random.choice(parameter("commit_steps", STEPS)), self._random.randrange(2)
-        self._workload.begin_round()
+        if self._workload is not None:
+            self._workload.begin_round()
         return True
 
     def _may_inject(self) -> bool:

@@ -260,6 +260,8 @@ class WatchedShard(Shard):
             if self.raft.is_halted:
                 break
             invariants.applied(self._machine, self.group, committed)
+            if (on_applied := self._machine.cluster.on_applied) is not None:
+                on_applied(self._machine, self)
             if self.raft.is_apply_paused:
                 break
         return outcomes

@@ -1,4 +1,4 @@
-"""The files of saved search indexes, in memory."""
+"""The files of saved search indexes and recorded effects, in memory."""
 
 from __future__ import annotations
 
@@ -48,3 +48,29 @@ class FaultyDerivedFiles(MemoryDerivedFiles):
             data[position] ^= 1
         if fault != 3:
             self.contents[name] = bytes(data)
+
+
+class CrashingDerivedFiles(FaultyDerivedFiles):
+    """A crash may also interrupt the last write. Deletions are durable only once a write has synced the directory."""
+
+    def __init__(self, seed: str) -> None:
+        super().__init__(seed)
+        self._last_written = ""
+        self._deleted: dict[str, bytes] = {}
+
+    def write(self, name: str, pieces: Iterable[bytes]) -> None:
+        super().write(name, pieces)
+        self._last_written, self._deleted = name, {}
+
+    def retain(self, names: Collection[str]) -> None:
+        self._deleted |= {name: data for name, data in self.contents.items() if name not in names}
+        super().retain(names)
+
+    def crash(self, *, power: bool) -> None:
+        random, name, self._last_written = self._random, self._last_written, ""
+        if name in self.contents and random.random() < 0.5:
+            data = self.contents.pop(name)
+            self.contents[f"{name}.new"] = data[: random.randint(0, len(data))]
+        if power:
+            self.contents |= {name: data for name, data in self._deleted.items() if random.random() < 0.5}
+            self._deleted = {}

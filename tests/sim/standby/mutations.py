@@ -1,0 +1,35 @@
+"""Seeded bugs in the outgoing stream and the standby (see `sim.mutations`)."""
+
+from __future__ import annotations
+
+from sim.mutation import Mutation
+
+MERGE, FOLLOWING = "node/replication/stream/merge.py", "node/replication/standby/following.py"
+
+
+def _bug(name: str, description: str, change: tuple[str, str, str], aim: str, *, shards: int = 1) -> Mutation:
+    profiles = f"light standby one-node busy-accounts {aim}"
+    return Mutation(name, description, (change,), only="link switchover_step", shards=shards, profiles=profiles)
+
+
+STANDBY_MUTATIONS = (
+    _bug("stream-splits-transactions", "the stream passes on each shard's part of a transaction by itself",
+         ("node/replication/stream/recording.py", "if len(shards) > 1:", "if False:"), "fixed-roles psync", shards=3),
+    _bug("position-not-stored", "a standby applies a batch without storing its position",
+         (FOLLOWING, "batch.commands, position=batch.position",
+          "batch.commands, position=self._state.position if batch.commands else batch.position"),
+         "fixed-roles frequent-faults"),
+    _bug("copy-not-staged", "a standby drops its data before a new copy is whole",
+         (FOLLOWING, "await self._write(staging=0)", r'await self._write(b"*1\r\n$8\r\nFLUSHALL\r\n", staging=0)'),
+         "promotions"),
+    _bug("promoted-before-commit", "a standby becomes the primary while its source may still lift the fence",
+         (FOLLOWING, "elif source.role is Role.STANDBY:", "elif source.role is not Role.PRIMARY:"), "switchovers"),
+    _bug("fence-not-drained", "a standby skips the writes that arrive together with the fence",
+         (FOLLOWING, "batch.commands, position=batch.position",
+          'b"" if batch.position.fence else batch.commands, position=batch.position'), "switchovers"),
+    _bug("promotion-time-too-late", "a forced promotion reports its own time as that of the data",
+         ("node/replication/standby/requests.py", "else position.complete_ms", "else self._node.now_ms"), "promotions"),
+    _bug("psync-skips-batch", "a resumed follower does not get the batch that it has missed",
+         ("node/replication/psync/histories.py", "marks[bisect_left(marks, offset, key=_OFFSET)]",
+          "Mark(offset, marks[-1].position)"), "fixed-roles psync"),
+)  # fmt: skip

@@ -1,0 +1,34 @@
+"""Simulated runs of two clusters."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from sim.profiles import use_profiles
+from sim.run import Outcome
+from sim.standby.run import run_pair
+
+
+@pytest.fixture(autouse=True)
+def profiles() -> Iterator[None]:
+    yield
+    use_profiles([])
+
+
+def run_with(profiles: str, seconds: int) -> Outcome:
+    use_profiles(["core", "light", "standby", "one-node", *profiles.split()])
+    outcome = run_pair(1, seconds, shards=2, copies=0)
+    assert not outcome.violation, outcome.violation
+    return outcome
+
+
+def test_a_run_with_switchovers_and_a_follower_passes_and_is_reproducible() -> None:
+    first, second = (run_with("switchovers psync", 20) for _ in range(2))
+    assert first.standby.keys() >= {"switchovers", "standby reads", "PSYNC states"}
+    assert first.digest == second.digest
+
+
+def test_an_old_source_rejoins_after_a_forced_promotion() -> None:
+    assert "promotions" in run_with("promotions", 18).standby
