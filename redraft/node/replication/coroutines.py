@@ -74,7 +74,7 @@ class Task(Future[T]):
             self._wake()
 
     def __del__(self) -> None:
-        if not self._coroutine.cr_suspended:  # type: ignore[attr-defined]
+        if not (self._coroutine.cr_suspended or self._coroutine.cr_running):  # type: ignore[attr-defined]
             self._coroutine.close()  # the node stopped before its first step
 
 
