@@ -1,13 +1,13 @@
 """Collects the effects of a log entry (`keyspace.replication.Effects`) before they are encoded.
 
-Every effect names one key, except MSET, DEL and RENAME. That key is its first argument, or the second of XGROUP and
-REDRAFT. These five names, subcommands of REDRAFT, and keyless effects are always in upper case.
+Every effect names one key, except MSET, DEL, RENAME and COPY. That key is its first argument, or the second of XGROUP
+and REDRAFT. These six names, subcommands of REDRAFT, and keyless effects are always in upper case.
 
 Four effects are no commands, and exist only inside REDRAFT APPLY:
 
 * `REDRAFT EXTEND key record` appends the next portion of a large value.
 * `REDRAFT INDEXES definitions` replaces all index definitions.
-* `REDRAFT INSTALL` replaces all data by the staged copy.
+* `REDRAFT INSTALL` replaces all keys by the staged copy.
 * `REDRAFT TRIM key id...` is a trim with ACKED that has skipped entries.
 """
 

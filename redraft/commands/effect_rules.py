@@ -32,6 +32,8 @@ class Rule(enum.Enum):
     VERBATIM = enum.auto()
     FINAL_STATE = enum.auto()
     """The whole values of the keys that it has touched. This is correct for any command, but costs their size."""
+    COPY = enum.auto()
+    """The same, but followers copy a large value themselves."""
     BY_HANDLER = enum.auto()
     """The handler calls `Context.add_effect`, or only removes what has expired."""
     NOTHING = enum.auto()
@@ -233,7 +235,8 @@ _RULES: dict[str, Rule | Rewrite] = {
     "append setrange setbit incr decr incrby decrby pfadd pfcount persist move": Rule.VERBATIM,
     "lpush rpush lpushx rpushx linsert lpop rpop ltrim lset sadd srem hset hmset hsetnx hdel hincrby": Rule.VERBATIM,
     "zrem zpopmin zpopmax xdel xack": Rule.VERBATIM,
-    "copy restore restore-asking sort bitop pfmerge pfdebug sinterstore sunionstore sdiffstore": Rule.FINAL_STATE,
+    "copy": Rule.COPY,
+    "restore restore-asking sort bitop pfmerge pfdebug sinterstore sunionstore sdiffstore": Rule.FINAL_STATE,
     "zunionstore zinterstore zdiffstore zrangestore geosearchstore georadius georadiusbymember": Rule.FINAL_STATE,
     _internal("evict index alias drop-index"): Rule.FINAL_STATE,
     "geoadd zremrangebyrank zremrangebyscore zremrangebylex": Rule.BY_HANDLER,

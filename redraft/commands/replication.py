@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import partial
+from itertools import islice
 
 import msgspec
 
@@ -13,8 +15,12 @@ from redraft.commands.context import Context
 from redraft.commands.scopes import ALL_DATABASES, Footprint
 from redraft.commands.table import command
 from redraft.errors import CommandError
+from redraft.ids import SLOT_COUNT
+from redraft.keyspace.database import Database
+from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.ownership import has_slots
-from redraft.keyspace.replication import ReplicationState, Role, decode_state, encode
+from redraft.keyspace.replication import Receipts, ReplicationState, Role, decode_state, encode
+from redraft.keyspace.scan_index import CRC_BITS
 from redraft.levels import OUTGOING_STREAM
 from redraft.resp.reply import OK, Status
 from redraft.slots import key_slot
@@ -25,7 +31,8 @@ DIVERGED = "ERR a write of the source failed at the standby: "
 """The state and the other effects have been applied."""
 READ_STATE = [b"REDRAFT", b"REPLICATION-STATE"]
 INSTALL = b"*2\r\n$7\r\nREDRAFT\r\n$7\r\nINSTALL\r\n"
-"""The effect that replaces all data by the staged copy, and drops the functions and indexes."""
+"""The effect that replaces all keys by the staged copy, and drops the functions and indexes."""
+RECEIPTS_PER_STEP = 2000
 APPLY = [b"REDRAFT", b"APPLY"]
 READ_RECORDS = [b"REDRAFT", b"RECORDS"]
 _FOR_CLIENTS = {
@@ -44,6 +51,8 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     last_epoch: int
     """Its epoch, if it has handed over all slots."""
     is_empty: bool
+    has_receipts_left: bool = False
+    """Whether it needs another step in the phase `state.receipts`."""
 
 
 decode_report = msgspec.msgpack.Decoder(Report).decode
@@ -55,7 +64,28 @@ def read_state(context: Context, argv: list[bytes]) -> bytes:
     library, ownership = keyspace.library, keyspace.ownership
     has_data = library.functions or library.indexes or any(map(len, keyspace.visible_databases().values()))
     last_epoch = 0 if ownership is None or has_slots(ownership) else ownership.epoch
-    return encode(Report(library.replication, ownership is None or bool(ownership.slots), last_epoch, not has_data))
+    owns_slots, has_receipts_left = ownership is None or bool(ownership.slots), any(_receipts_left(keyspace))
+    return encode(Report(library.replication, owns_slots, last_epoch, not has_data, has_receipts_left))
+
+
+def _receipts_left(keyspace: Keyspace) -> Iterator[tuple[Database, bytes]]:
+    """Those that have yet to be dropped or moved, in the same order at all replicas."""
+    state, ownership = keyspace.library.replication, keyspace.ownership
+    is_dropping = state.receipts is Receipts.DROPPING_OLD
+    database = keyspace.idempotency_records if is_dropping else keyspace.databases.get(2 * state.staging)
+    if state.receipts and database:
+        for first, last in ((0, SLOT_COUNT - 1),) if ownership is None else ownership.slots:
+            for _, keys in database.keys_between(first << CRC_BITS, last + 1 << CRC_BITS):
+                yield from ((database, key) for key in keys)
+
+
+def _replace_some_receipts(keyspace: Keyspace) -> None:
+    receipts = keyspace.records_for_write()
+    for database, key in [*islice(_receipts_left(keyspace), RECEIPTS_PER_STEP)]:
+        if database is not receipts and (answer := database.peek(key)) is not None:
+            receipts.put(key, answer)
+            receipts.set_deadline(key, database.deadline(key))
+        database.delete(key)
 
 
 decode_records = msgspec.msgpack.Decoder(list[tuple[int, bytes, bytes]]).decode
@@ -77,13 +107,8 @@ def is_fenced(command: Command) -> bool:
 
 
 def is_state_change(argv: list[bytes]) -> bool:
-    """Whether a call is a REDRAFT APPLY that adds no data. Even a full node accepts it."""
-    return argv[:2] == APPLY and not adds_data(argv[4])
-
-
-def adds_data(effects: bytes) -> bool:
-    """Whether effects may need memory or disk space."""
-    return bool(effects) and not effects.startswith(INSTALL)
+    """Whether a call is a REDRAFT APPLY without a source's writes. Even a node that logs no deletion accepts it."""
+    return argv[:2] == APPLY and (not argv[4] or argv[4].startswith(INSTALL))
 
 
 def apply_call(expected: int, state: ReplicationState, effects: bytes) -> list[bytes]:
@@ -101,6 +126,8 @@ def apply(context: Context, argv: list[bytes]) -> Status:
         raise CommandError(OUTDATED)
     assert context.apply_effects is not None
     new, failure = decode_state(argv[3]), context.apply_effects(argv[4]) if argv[4] else ""
+    if old.receipts:
+        _replace_some_receipts(keyspace)
     for staging in filter(None, (old.staging, new.staging)) if new.staging != old.staging else ():
         for number in [each for each, database in keyspace.databases.items() if each >= staging and database.size]:
             keyspace.flush_database(number)

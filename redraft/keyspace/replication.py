@@ -40,11 +40,28 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     fence: int = 0
     """The source's `fence`, if it is fenced here."""
 
+    def has_reached(self, cut: Position, *, trusts_clocks: bool = False) -> bool:
+        """Whether it is known to be at or after a cut. If a shard has slots in only one of them, only their times can
+        tell, since an epoch cannot be compared with a log index."""
+        is_later = trusts_clocks and self.complete_ms > cut.complete_ms
+        for shard, wanted in cut.points.items():
+            own = self.points.get(shard, NEW_SHARD)
+            slotless = [own.term, wanted.term].count(WITHOUT_SLOTS)
+            if not (slotless and is_later) and (slotless == 1 or own.log_index < wanted.log_index):
+                return False
+        return True
+
 
 class Role(enum.IntEnum):
     """Only a primary accepts its clients' writes, and expires or evicts keys."""
 
     PRIMARY, FENCED, STANDBY = range(3)
+
+
+class Receipts(enum.IntEnum):
+    """Their database cannot be swapped, so they are replaced in steps after a full copy's keys. `staging` stays set."""
+
+    CURRENT, DROPPING_OLD, MOVING_STAGED = range(3)
 
 
 class Peer(msgspec.Struct, frozen=True, array_like=True):
@@ -85,6 +102,9 @@ class ReplicationState(msgspec.Struct, frozen=True, array_like=True):
     """The cluster's own id when it got its `peer`. A restore or a recovery changes that id."""
     users_index: int = 0
     """The source's `UserTable.index` of the users that a standby has copied. Its nodes may have older ones."""
+    is_provisional: bool = False
+    """Whether it records only for connected clients, because none has shown that it could resume."""
+    receipts: Receipts = Receipts.CURRENT
 
     @property
     def active_fence(self) -> int:

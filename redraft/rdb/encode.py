@@ -42,7 +42,7 @@ def encode(content: Content, rdb_format: Format = REDIS_8_8) -> bytes:
         case StringContent(data):
             return bytes((types.STRING,)) + string(data)
         case ListContent(elements):
-            return b"".join(_quicklist(len(nodes := list(_list_nodes(elements))), nodes))
+            return b"".join(quicklist(len(nodes := list(list_nodes(elements))), nodes))
         case SetContent(members, compact):
             return _set(members, compact)
         case HashContent() if content.deadlines:
@@ -64,14 +64,16 @@ def string_pieces(size: int, pieces: Iterable[bytes]) -> Iterator[bytes]:
 
 def list_pieces(elements: Iterable[bytes]) -> Iterator[bytes]:
     """Encode a list in pieces. Iterates twice, since the number of nodes comes first."""
-    return _quicklist(sum(1 for _ in _list_nodes(elements)), _list_nodes(elements))
+    return quicklist(sum(1 for _ in list_nodes(elements)), list_nodes(elements))
 
 
-def _quicklist(count: int, nodes: Iterable[bytes]) -> Iterator[bytes]:
+def quicklist(count: int, nodes: Iterable[bytes]) -> Iterator[bytes]:
+    """Encode a list from its `list_nodes`."""
     return chain([bytes((types.LIST_QUICKLIST_2,)) + length(count)], nodes)
 
 
-def _list_nodes(elements: Iterable[bytes]) -> Iterator[bytes]:
+def list_nodes(elements: Iterable[bytes]) -> Iterator[bytes]:
+    """Encode the nodes of a list."""
     part: list[bytes] = []
     remaining = NODE_BYTES
     for data in elements:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Generator, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from operator import attrgetter
@@ -16,22 +16,31 @@ from redraft.commands.effect_rules import RULES, Rewrite, Rule
 from redraft.commands.replication import is_fenced
 from redraft.errors import CommandError
 from redraft.keyspace.bulk import estimated_bytes
+from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.database import Database
 from redraft.keyspace.indexes import encode_definitions
-from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.replication import Effects
 from redraft.shard.batch import Run
+from redraft.shard.encoding_steps import collected
 from redraft.shard.entry import LoggedRun, encoded_commands, pack, select
 from redraft.shard.invocation import depends_on_machine
 from redraft.shard.mixed import READ, Mixed
 from redraft.slots import key_slot
+from redraft.values import codec
+from redraft.values.pages.paged import Paged
 
 log = logging.getLogger("redraft.shard")
 
 MAX_VALUE_BYTES = 256 << 20
 """A larger result is left to a full copy, which sends it in portions."""
+LARGE_VALUE_BYTES = 1 << 20
+"""A result that takes more memory is not encoded while its entry is applied."""
 FEW_WORDS, MAX_CACHED_LENGTH = 24, 2048
 _FIRST_DATABASE, _ROLE = select(0), attrgetter("role")
+
+
+_Frozen = tuple[list[bytes], Iterator[bytes]]
+"""A REDRAFT STORE with only the header of its record, and the remaining pieces."""
 
 
 class _Headers(dict[int, bytes]):
@@ -97,7 +106,7 @@ def _refuse(context: Context, argv: list[bytes]) -> Reply:
 
 
 class EffectRecorder(Interceptor):
-    """Applies `commands.effect_rules`. Only `Rule.FINAL_STATE` observes the keyspace, which costs a call per key.
+    """Applies `commands.effect_rules`. Only `FINAL_STATE` and `COPY` observe the keyspace, at a call per key.
 
     Encoding is the main cost. It is saved if every command of an entry has changed something and is verbatim.
     """
@@ -109,6 +118,9 @@ class EffectRecorder(Interceptor):
         context.effects = self._buffer
         self.entries: list[bytes] = []
         """The data of those that were applied since the last `take`."""
+        self._frozen: list[_Frozen] = []
+        self.unfinished: Generator[None, None, None] | None = None
+        """The steps that fill in the pieces of the last effects. The caller of `take` resets it."""
 
     def count_runs(self, runs: list[LoggedRun]) -> None:
         """Note logged commands that are about to execute."""
@@ -136,6 +148,9 @@ class EffectRecorder(Interceptor):
         library = pack_calls(buffer.library) if buffer.library else b""
         if buffer.is_verbatim and len(buffer.calls) == buffer.verbatim_length and len(entries) == 1:
             pieces = [_FIRST_DATABASE + encoded_commands(entries[0])]
+        elif self._frozen:
+            pieces = [b""] * len(buffer.pieces)
+            self.unfinished, self._frozen = _fill_in(pieces, buffer.pieces, self._frozen), []
         else:
             pieces = [*map(pack_calls, buffer.pieces)]
         effects = Effects(pieces, library, buffer.needs)
@@ -146,8 +161,8 @@ class EffectRecorder(Interceptor):
         rule = RULES.get(command.name, Rule.FINAL_STATE)
         if command.kind is not Kind.DATA_WRITE or command.has_inner_calls or rule in (Rule.NOTHING, Rule.BY_HANDLER):
             return handler, run
-        if rule is Rule.FINAL_STATE:
-            return partial(self._observed, handler), None
+        if rule is Rule.FINAL_STATE or rule is Rule.COPY:
+            return partial(self._observed, rule, handler), None
         rewrite = None if isinstance(rule, Rule) else rule
         return self._recording(command, handler, rewrite), partial(self._run, command, run) if run else None
 
@@ -183,31 +198,43 @@ class EffectRecorder(Interceptor):
             self._buffer.verbatim_length -= len(argvs) - 1 if call else 0
         return replies
 
-    def _observed(self, handler: Handler, context: Context, argv: list[bytes]) -> Reply:
+    def _observed(self, rule: Rule, handler: Handler, context: Context, argv: list[bytes]) -> Reply:
         keyspace, indexes = context.keyspace, context.keyspace.library.indexes
         keyspace.observe(self._observer)
+        copied = None
         try:
-            return handler(context, argv)
+            reply = handler(context, argv)
+            copied = argv[1] if rule is Rule.COPY and reply else None
+            return reply
         finally:
             keyspace.stop_observing(self._observer)
             if keyspace.library.indexes is not indexes:
                 self._buffer.note_indexes()
             try:
-                self._record_values(keyspace)
+                self._record_values(context, copied)
             except Exception as error:  # noqa: BLE001 - it must not change the reply
                 self._on_failure(error)
 
-    def _record_values(self, keyspace: Keyspace) -> None:
+    def _record_values(self, context: Context, copied: bytes | None) -> None:
+        keyspace, buffer = context.keyspace, self._buffer
         touched, self._observer.keys = self._observer.keys, {}
         hidden = keyspace.hidden()
         for database, key in touched:
             if hidden and key_slot(key) in hidden:
                 continue
-            if key in database and estimated_bytes(database, key) > MAX_VALUE_BYTES:
-                self._buffer.needs |= FULL_COPY
+            number, value = keyspace.number_of(database), database.stored(key)
+            size = 0 if value is None else estimated_bytes(database, key)
+            if size > MAX_VALUE_BYTES:
+                buffer.needs |= FULL_COPY
+            elif size > LARGE_VALUE_BYTES and copied is not None and (number, key) != (context.database, copied):
+                context.add_effect(b"COPY", copied, key, b"DB", b"%d" % number, b"REPLACE")
+            elif size <= LARGE_VALUE_BYTES or value is None or isinstance(value, bytes | Cold | Paged):
+                record_value(buffer, number, key, b"" if value is None else database.record(key), b"0", b"grestore")
             else:
-                record = database.record(key) if key in database else b""
-                record_value(self._buffer, keyspace.number_of(database), key, record, b"0", b"grestore")
+                pieces = codec.frozen_pieces(codec.freeze(value), database.deadline(key))
+                record_value(buffer, number, key, next(pieces), b"0", b"grestore")
+                buffer.calls[-1] = call = [*buffer.calls[-1]]
+                self._frozen.append((call, pieces))
 
     def _on_failure(self, error: Exception) -> None:
         if depends_on_machine(error):
@@ -220,6 +247,12 @@ class EffectRecorder(Interceptor):
         keyspace = self._context.keyspace
         if keys and keyspace.undo_log is None and self._context.effects is not None:
             self._buffer.select(keyspace.number_of(database)).append((b"DEL", *keys))
+
+
+def _fill_in(pieces: list[bytes], calls: list[list[Call]], frozen: list[_Frozen]) -> Generator[None, None, None]:
+    for call, rest in frozen:
+        call[3] = b"".join([call[3], *(yield from collected(rest))])
+    pieces[:] = map(pack_calls, calls)
 
 
 class _TouchedKeys:

@@ -2,26 +2,44 @@
 
 from __future__ import annotations
 
+from collections.abc import Generator
+from itertools import chain
+
 from redraft.commands.dump_contents import content_of
 from redraft.commands.hash_arguments import MAX_DEADLINE_MS
-from redraft.rdb import payload
-from redraft.rdb.encode import encode
+from redraft.rdb import encode, payload
 from redraft.rdb.formats import PLACEHOLDER_CONSUMER, VALKEY_9, Feature, Format
+from redraft.shard.encoding_steps import STEP_BYTES, collected, finished
 from redraft.shard.interceptors import pack_calls
 from redraft.shard.source_effects import as_command, unpack_calls
-from redraft.values import codec
+from redraft.values import codec, slices
+from redraft.values.sorted_set import decode_pairs
 
 
 def for_redis(commands: bytes, rdb_format: Format) -> bytes:
     """Convert effects with `Needs.TRANSLATION` for a server that reads a format. The caller checks the other needs."""
-    return pack_calls([call for argv in unpack_calls(commands) for call in _converted(argv, rdb_format)])
+    return finished(conversion(commands, rdb_format))
+
+
+def conversion(commands: bytes, rdb_format: Format) -> Generator[None, None, bytes]:
+    """`for_redis` in short steps."""
+    calls = []
+    for argv in unpack_calls(commands):
+        match argv:
+            case [b"REDRAFT", b"STORE", key, record, *_] if record:
+                data = payload.seal((yield from _encoding(record, rdb_format)), rdb_format.version)
+                time = b"0" if (deadline_ms := codec.deadline_of(record)) is None else b"%d" % max(1, deadline_ms)
+                calls.append([b"RESTORE", key, time, data, b"REPLACE", b"ABSTTL"])
+            case _:
+                calls += _converted(argv, rdb_format)
+    return pack_calls(calls)
 
 
 def _converted(argv: list[bytes], rdb_format: Format) -> list[list[bytes]]:
     is_recent, calls = Feature.IDEMPOTENCY in rdb_format.features, [argv]
     match argv:
-        case [b"REDRAFT", b"STORE", key, record, *_]:
-            calls = [_restore_call(key, record, rdb_format) if record else [b"DEL", key]]
+        case [b"REDRAFT", b"STORE", key, *_]:
+            calls = [[b"DEL", key]]
         case [b"REDRAFT", b"FUNCTIONS", _, code]:
             calls = [[b"FUNCTION", b"LOAD", b"REPLACE", code]]
         case [b"REDRAFT", b"UNLOAD", *names]:
@@ -39,7 +57,20 @@ def _converted(argv: list[bytes], rdb_format: Format) -> list[list[bytes]]:
     return calls
 
 
-def _restore_call(key: bytes, record: bytes, rdb_format: Format) -> list[bytes]:
-    value, deadline_ms = codec.decode(record)
-    data = payload.seal(encode(content_of(value), rdb_format), rdb_format.version)
-    return [b"RESTORE", key, b"%d" % (0 if deadline_ms is None else max(1, deadline_ms)), data, b"REPLACE", b"ABSTTL"]
+def _encoding(record: bytes, rdb_format: Format) -> Generator[None, None, bytes]:
+    """A large list, set, hash or sorted set is converted slice by slice, without building the value."""
+    tag, body = record[0] & codec.TYPE_MASK, memoryview(codec.with_deadline(record, None))[1:]
+    if len(record) <= STEP_BYTES or tag not in (codec.TAG_LIST, codec.TAG_SET, codec.TAG_HASH, codec.TAG_ZSET):
+        return encode.encode(content_of(codec.decode(record)[0]), rdb_format)
+    count, rows = slices.count_members(body), 2 if tag == codec.TAG_HASH else 1
+    strings = chain.from_iterable(slices.decode_slices(body, slices.decode_strings, rows))
+    if tag == codec.TAG_LIST:
+        nodes = yield from collected(encode.list_nodes(strings))
+        return b"".join(encode.quicklist(len(nodes), nodes))
+    if tag == codec.TAG_ZSET:
+        pieces = encode.sorted_set_pieces(count, chain.from_iterable(slices.decode_slices(body, decode_pairs)))
+    elif tag == codec.TAG_HASH:
+        pieces = encode.hash_pieces(count, zip(strings, strings, strict=True))
+    else:
+        pieces = encode.set_pieces(count, strings)
+    return b"".join((yield from collected(pieces)))

@@ -18,6 +18,7 @@ from redraft.commands.effect_buffer import FULL_COPY
 from redraft.commands.replication import APPLY
 from redraft.commands.slot_moves import add_portion
 from redraft.commands.stream_arguments import strict_id
+from redraft.commands.table import CommandTable
 from redraft.errors import CommandError, CorruptDataError
 from redraft.keyspace.indexes import decode_definitions
 from redraft.keyspace.keyspace import Keyspace
@@ -48,6 +49,15 @@ def as_command(argv: list[bytes]) -> list[bytes]:
         return argv
     end = strict_id(argv[-1]) + 1
     return [b"XTRIM", argv[2], *([b"MAXLEN", b"0"] if end > MAX_ID else [b"MINID", format_id(end)]), b"ACKED"]
+
+
+def adds_data(effects: bytes, table: CommandTable) -> bool:
+    """Whether a full primary would refuse one of some valid effects."""
+    try:
+        commands = (table.lookup_logged(as_command(argv)) for argv in unpack_calls(effects) if argv[0] != b"SELECT")
+        return any(each.denies_oom or each.internal for each in commands)
+    except CommandError:
+        return True
 
 
 def effects_of(argv: list[bytes]) -> Iterator[tuple[int, list[bytes]]]:
@@ -147,14 +157,6 @@ class SourceEffects:
 
 
 def _install(keyspace: Keyspace, staging: int) -> None:
-    """Linear in the number of receipts, whose database cannot be swapped."""
-    staged, receipts = keyspace.ensure_database(2 * staging), keyspace.records_for_write()
-    for key in [key for segment in receipts.segments for key in segment if key not in staged]:
-        receipts.delete(key)
-    for key in [*staged.keys_from(b"")]:
-        if (answer := staged.peek(key)) is not None:
-            receipts.put(key, answer)
-            receipts.set_deadline(key, staged.deadline(key))
     for number in range(staging):
         keyspace.flush_database(number)
         if keyspace.databases.get(staging + number):

@@ -15,7 +15,7 @@ from redraft.cli.common.progress import ProgressLine
 from redraft.cli.standby.remote import Remote
 from redraft.common.plural import counted
 from redraft.errors import UserError, reason_of
-from redraft.keyspace.replication import NEW_SHARD, WITHOUT_SLOTS, Position
+from redraft.keyspace.replication import Position
 from redraft.node.replication.stream.messages import Changes, Read
 from redraft.node.replication.stream.reader import GAP_WAIT_MS
 from redraft.node.replication.stream.records import GONE, Batch
@@ -67,18 +67,6 @@ class LostWrites:
         return {"writes": self.count, "from": first, "to": last, "keys": keys, "index-changes": self.index_changes}
 
 
-def has_reached(position: Position, end: Position) -> bool:
-    """Whether a position is at or after a cut. Times decide only for a shard without slots, which has no index."""
-    for shard, wanted in end.points.items():
-        point = position.points.get(shard, NEW_SHARD)
-        if WITHOUT_SLOTS not in (point.term, wanted.term):
-            if point.log_index < wanted.log_index:
-                return False
-        elif point != wanted and position.complete_ms <= end.complete_ms:
-            return False
-    return True
-
-
 def maybe_lost_writes(fenced: Remote, start: Position, save: Path | None, progress: ProgressLine) -> LostWrites | None:
     """None unless all are retained, and then no file is written. Raises UserError."""
     lost = LostWrites()
@@ -101,7 +89,7 @@ def maybe_lost_writes(fenced: Remote, start: Position, save: Path | None, progre
 
 def _batches(fenced: Remote, position: Position) -> Iterator[Batch]:
     end, advanced = fenced.describe().position, time.monotonic()
-    while not has_reached(position, end):
+    while not position.has_reached(end, trusts_clocks=True):
         if time.monotonic() > advanced + STALL_SECONDS:
             raise UserError("cannot read the writes of all shards, so nothing was discarded: see redraft status")
         for batch in fenced.ask(Read(position), Changes).batches:

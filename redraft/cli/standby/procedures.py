@@ -11,7 +11,7 @@ from typing import Any
 from redraft.cli.common.client import Tls
 from redraft.cli.common.offline import format_time
 from redraft.cli.common.progress import ProgressLine
-from redraft.cli.standby.lost_writes import has_reached, maybe_lost_writes
+from redraft.cli.standby.lost_writes import maybe_lost_writes
 from redraft.cli.standby.remote import Remote, is_transient
 from redraft.cluster.live_copies import DETACHED, FOLLOWING, STANDBY
 from redraft.common.addresses import is_loopback, split_address
@@ -193,7 +193,8 @@ class Procedures:
         deadline = time.monotonic() + SOURCE_SECONDS
         with suppress(UserError):
             while drains and time.monotonic() < deadline:
-                if (position := self._here.describe().state.position) and has_reached(position, end.position):
+                position = self._here.describe().state.position
+                if position and position.has_reached(end.position, trusts_clocks=True):
                     return True
                 time.sleep(POLL_SECONDS)
         return False

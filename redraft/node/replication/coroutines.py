@@ -85,6 +85,16 @@ def sleep(node: NodeState[ShardState], milliseconds: int) -> Future[None]:
     return future
 
 
+async def in_steps(node: NodeState[ShardState], steps: Generator[None, None, T]) -> T:
+    """Run a generator, one step per tick. A worker thread would make each system call of a tick wait for the GIL."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            return end.value  # type: ignore[no-any-return]
+        await sleep(node, 0)
+
+
 async def is_done_within(node: NodeState[ShardState], milliseconds: int, future: Future[T]) -> bool:
     """Wait for a future for some time, without cancelling it."""
     if not future.is_done:

@@ -15,20 +15,21 @@ from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.commands.replication import (
     ANY_VERSION,
+    DIVERGED,
     OUTDATED,
     READ_RECORDS,
     READ_STATE,
-    adds_data,
     apply_call,
     decode_records,
     decode_report,
+    is_state_change,
 )
 from redraft.commands.store_record import store_call
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT, NodeId
 from redraft.keyspace.key_set import whole_shard
 from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.replication import ANY_TERM, WITHOUT_SLOTS, Point, Position, ReplicationState, Role
+from redraft.keyspace.replication import ANY_TERM, WITHOUT_SLOTS, Point, Position, Receipts, ReplicationState, Role
 from redraft.levels import OUTGOING_STREAM
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.replication.coroutines import Future, sleep
@@ -43,14 +44,14 @@ from redraft.node.transactions.multikey.effects import maybe_divide, renamed_key
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.service import TransactionService
 from redraft.node.transport.queries import QueryKind
-from redraft.shard.interceptors import pack_calls
-from redraft.shard.source_effects import unpack_calls
+from redraft.shard.interceptors import MAX_VALUE_BYTES, pack_calls
+from redraft.shard.source_effects import adds_data, unpack_calls
 
 MAX_ATTEMPTS, GIVE_WAY_MS = 30, 200
 GIVE_WAY = QueryKind("replication.give-way", int, NoneType)
 EFFECT_BYTES = 1024
 """For each unit of `Operation.weight`."""
-_ANY_EFFECT = TABLE.lookup_logged(store_call(b"", b"", 0, ()))
+_ADDITION = TABLE.lookup_logged(store_call(b"", b"", 0, ()))
 NEEDS_LEVEL = f"ERR replication needs feature level {OUTGOING_STREAM}: finish upgrading the cluster"
 
 
@@ -103,7 +104,26 @@ class Register:
         return cut
 
     async def read(self, token: bytes = b"") -> Reading:
-        """Make a cut; for `token`, see `transactions.cut`. Raises CommandError."""
+        """Make a cut; for `token`, see `transactions.cut`. It first finishes the replacement of receipts, so that no
+        promotion or copy finds that half done. Raises CommandError."""
+        while (reading := await self._maybe_read(token)) is None:
+            pass
+        return reading
+
+    async def _advance_receipts(self, state: ReplicationState, *, has_more: bool) -> None:
+        try:
+            if has_more:
+                await self.write(state)
+            elif state.receipts is Receipts.DROPPING_OLD:
+                await self.write(state, receipts=Receipts.MOVING_STAGED)
+            else:
+                await self.write(state, receipts=Receipts.CURRENT, staging=0)
+        except CommandError as error:
+            if error.text != OUTDATED:
+                raise
+
+    async def _maybe_read(self, token: bytes) -> Reading | None:
+        """None if it had to change the state."""
         began_ms, cut = self._node.clock.now_ms(), await self._cut(READ_STATE, token)
         reports = dict(zip(cut.indexes, map(decode_report, map(_payload, cut.replies)), strict=True))
         states = [each.state for each in reports.values() if each.has_slots]
@@ -111,7 +131,10 @@ class Register:
         if any(each != state for each in states):  # a recovery has left the shards at different times
             state = structs.replace(state, version=state.version + 1, needs_copy=state.role is Role.STANDBY, accepted=0)
             await self._apply(ANY_VERSION, state, b"")
-            return await self.read(token)
+            return None
+        if state.receipts:
+            await self._advance_receipts(state, has_more=any(each.has_receipts_left for each in reports.values()))
+            return None
         points: dict[int, Point] = {
             shard: Point(each.last_epoch, WITHOUT_SLOTS) if each.last_epoch else Point(cut.indexes[shard], ANY_TERM)
             for shard, each in reports.items()
@@ -158,6 +181,8 @@ class Register:
             return effects
         cut = await self._cut([*READ_RECORDS, *sorted(keys)])
         records = [record for reply in cut.replies for record in decode_records(_payload(reply))]
+        if sum([len(each[2]) for each in records]) > MAX_VALUE_BYTES:
+            raise CommandError(f"{DIVERGED}a value is too large to move between shards")
         self._scratch.begin(cut.time_ms, 0, node.table.entry_level)
         return pack_calls(without_renames(calls, owners, records, node.table, self._scratch))
 
@@ -167,6 +192,12 @@ def _payload(reply: bytes) -> bytes:
     if reply.startswith(b"-"):
         raise CommandError(reply[1:-2].decode("latin-1"))
     return reply.partition(b"\r\n")[2][:-2]
+
+
+def _is_refused(argv: list[bytes], refuses: Callable[[Command], bool]) -> bool:
+    if is_state_change(argv) or not refuses(_ADDITION):
+        return False
+    return refuses(TABLE.lookup_logged(argv)) or adds_data(argv[4], TABLE)
 
 
 class _Apply(Operation):
@@ -180,7 +211,7 @@ class _Apply(Operation):
         self._calls = unpack_calls(effects)
         self._planned: tuple[object, ...] = ()
         self.has_renames = False
-        """Whether it has done nothing, because a RENAME spans shards."""
+        """Whether it has done nothing, because a RENAME or COPY spans shards."""
 
     def plan(self, slot_map: SlotMap) -> None:
         if self._planned == (inputs := (slot_map.version, self._refusal, *slot_map.all_shards())):
@@ -196,7 +227,8 @@ class _Apply(Operation):
         raise AssertionError("it is never speculative")
 
     def refuse(self, errors: Mapping[int, str], only: Callable[[Command], bool] | None = None) -> None:
-        if only is None or (adds_data(self._effects) and only(_ANY_EFFECT)):
+        calls = [argv for shard, argv in zip(self.targets, self.commands, strict=True) if shard in errors]
+        if only is None or any(_is_refused(argv, only) for argv in calls):
             self._refusal = errors[min(errors)]
 
     def complete(self, replies: list[bytes]) -> None:

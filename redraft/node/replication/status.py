@@ -28,6 +28,8 @@ class Progress(msgspec.Struct, array_like=True):
     copied_bytes: int = 0
     complete_ms: int = 0
     """Ahead of the stored `Position.complete_ms` while the source is idle."""
+    is_full: bool = False
+    """Whether the last batch that adds data was refused."""
 
 
 REPORT = QueryKind("standby.report", tuple[ReplicationState, Progress], NoneType)
@@ -49,7 +51,7 @@ class Status:
         if state.version > (old := self.state).version:
             self.state = state
             self.changed.emit()
-            if (state.role, state.peer) != (old.role, old.peer):
+            if (state.role, state.peer, state.is_provisional) != (old.role, old.peer, old.is_provisional):
                 self.report(Progress())
             if state.role is not old.role:
                 self.role_changed.emit()

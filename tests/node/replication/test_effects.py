@@ -12,7 +12,7 @@ from redraft.commands.effect_rules import RULES
 from redraft.commands.replication import DIVERGED, INSTALL, OUTDATED, apply_call
 from redraft.commands.table import TABLE
 from redraft.keyspace import bulk
-from redraft.keyspace.replication import INITIAL, Needs, Role
+from redraft.keyspace.replication import INITIAL, Needs, Receipts, Role
 from redraft.shard import cold_keys
 from redraft.shard.interceptors import pack_calls
 from redraft.shard.source_effects import unpack_calls
@@ -216,7 +216,8 @@ def test_a_staged_copy_is_hidden_until_it_replaces_everything():
         apply(world, role=Role.STANDBY, staging=16)
         assert not apply(world, portions, "SELECT 15", "MSET a 1", "REDRAFT RECEIPT r 9000000000000 x")
     assert (client("INFO keyspace"), subscriber.replies(), recorded) == (info, [], [])
-    assert not apply(world, INSTALL, "RPUSH l 4", staging=0)
+    assert not apply(world, INSTALL, "RPUSH l 4", receipts=Receipts.DROPPING_OLD)
+    finish(world, world.node.replication.register.read())
     assert recorded[0].needs & Needs.FULL_COPY
     assert client.pipeline("LLEN l", "FT._LIST", "FUNCTION LIST") == [4, [], []]
     world.restart()
@@ -233,7 +234,8 @@ def test_a_migration_keeps_expired_and_staged_data(staging):
     for line in ("REDRAFT SPLIT 1", "REDRAFT MERGE 2 3"):
         assert not isinstance(run(fleet, line)[0], Exception)
         finish_moves(fleet)
-    assert not apply(fleet, INSTALL if staging else b"", staging=0)
+    assert not (staging and apply(fleet, INSTALL, receipts=Receipts.DROPPING_OLD))
+    finish(fleet, fleet[1].node.replication.register.read())
     assert not apply(fleet, *[line for key in keys for line in (f"PERSIST {key}", f"HPERSIST {key} FIELDS 1 f")])
     assert run(fleet, *[f"HGET {key} f" for key in keys]) == [b"1"] * len(keys)
     assert len(contents_of(fleet[2])) == 2 * len(keys)
@@ -253,3 +255,28 @@ def test_a_full_standby_stops_without_evicting_and_can_be_promoted(lacks):
     assert not apply(world, role=Role.PRIMARY)
     world.advance(500)
     assert client("DBSIZE") == (0 if lacks == "memory" else 2)
+
+
+def test_receipts_are_replaced_in_bounded_steps_that_a_promotion_finishes_after_a_restart(monkeypatch):
+    monkeypatch.setattr("redraft.commands.replication.RECEIPTS_PER_STEP", 3)
+    world = standby(World)
+    apply(world, *[f"REDRAFT RECEIPT {each} 9000000000000 old" for each in range(10)], staging=16)
+    apply(world, *[f"REDRAFT RECEIPT {each} 9000000000000 new" for each in range(5, 20)])
+    assert not apply(world, INSTALL, receipts=Receipts.DROPPING_OLD)
+    apply(world)
+    assert len(world.node.shards[0].shard.keyspace.idempotency_records) == 7
+    world.restart()
+    finish(world, world.node.replication.requests.promote())
+    found = {key: content.data for key, (content, _) in contents_of(world).items()}
+    assert found == {(b"-", b"%d" % each): b"new" for each in range(5, 20)}
+
+
+@pytest.mark.parametrize("effect", ["DEL a b", "LPOP l", "PEXPIREAT a 1", "FLUSHALL"])
+def test_a_full_standby_applies_deletions(effect):
+    apply(world := standby(), "MSET a 1 b 2", "RPUSH l 1")
+    world.connect()("CONFIG SET maxmemory 1")
+    assert apply(world, effect, "SET c 1").startswith("OOM")
+    assert not apply(world, "SELECT 0", effect)
+    for each in world.node.shards:
+        each.shard.admit_entry = lambda _: False
+    assert "disk" in apply(world, effect)

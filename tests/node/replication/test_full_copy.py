@@ -9,7 +9,7 @@ import hiredis
 import pytest
 
 from redraft.errors import CommandError
-from redraft.node.replication.checkpoints.holder import EFFECTS, LEASE_MS
+from redraft.node.replication.checkpoints.holder import EFFECTS, LEASE_MS, MAX_COPIES
 from redraft.node.replication.coroutines import Task
 from redraft.node.replication.stream.full_copy import ClusterCheckpoint, FullCopy
 from redraft.values import codec
@@ -98,3 +98,15 @@ def test_a_copy_is_made_again_after_a_leader_change_at_its_cut(fleet: Fleet) -> 
         fleet.pass_time(50)
     fleet.kill(1)
     assert calls_in(run(fleet, 2, read_all(copy))[0][0])[1] == [b"MSET", b"key", b"1"]
+
+
+def test_slow_copies_leave_room_for_a_backup_and_further_ones_wait(fleet: Fleet) -> None:
+    slow, copies = [taken(fleet, 2) for _ in range(MAX_COPIES)], fleet[1].node.replication.copies
+    waiting = copies.for_standby()
+    assert [run(fleet, 1, waiting.read()).end for _ in range(3)] == [None] * 3
+    backup = copies.cuts.reserve(b"backup", [fleet[1].node.shards[0].shard.group])
+    fleet.pass_time(100)
+    assert backup.ready.is_done
+    copies.cuts.release(b"backup")
+    slow[0].close()
+    assert run(fleet, 1, read_all(waiting)) == ([], b"")

@@ -225,3 +225,20 @@ def test_psync_must_be_granted_by_name_or_with_all_keys(rules, answer):
     (client := cluster.fleet[1].connect()).ask("AUTH u p", "PSYNC ? -1")
     cluster.until(lambda: answer in client.raw)
     assert str(cluster("AUTH u p", "REDRAFT STREAM x")).startswith("NOPERM")
+
+
+@pytest.mark.parametrize(("request_line", "follows"), [("SYNC", False), ("PSYNC ? -1", False), ("PSYNC ? -1", True)])
+def test_recording_outlasts_a_connection_only_if_that_could_resume(request_line, follows, monkeypatch):
+    for module in ("source", "reader"):
+        monkeypatch.setattr(f"redraft.node.replication.stream.{module}.ANNOUNCE_MS", 300)
+    cluster = Cluster("one shard")
+    (client := cluster.fleet[2].connect()).feed = bytearray().extend
+    client.ask(request_line)
+    cluster.pass_time(2000)
+    if follows:
+        client.ask("REPLCONF ACK 1")
+        cluster.pass_time(500)
+    assert cluster.status("only").state.is_recording
+    cluster.fleet.kill(2)
+    cluster.pass_time(2000)
+    assert {each.shards[0].shard.executor.recorder is not None for each in cluster.nodes()} == {follows}

@@ -219,3 +219,24 @@ def test_a_copy_of_a_standby_is_no_more_complete_than_that():
     del regions.fleets["west"]
     regions.call("north", "REDRAFT STANDBY FOLLOW east:1")
     assert regions.until(regions.status("north").complete_ms) <= regions.status("east").complete_ms()
+
+
+@pytest.mark.parametrize("lacks", ["maxmemory", "disk"])
+def test_a_full_standby_applies_the_deletions_before_a_write_and_says_what_that_needs(lacks):
+    regions, west, east = pair()
+
+    def set_full(is_full):
+        for each in regions.nodes("east")[0].shards:
+            each.memory_quota.lacks_disk = is_full and lacks == "disk"
+        east(f"CONFIG SET maxmemory {int(is_full and lacks == 'maxmemory')}")
+
+    regions.is_cut = True
+    set_full(True)
+    west(f"DEL {A}")
+    west(f"SET {A} new")
+    regions.is_cut = False
+    regions.until(lambda: not east(f"EXISTS {A}") and lacks in regions.status("east").progress.error)
+    assert "no room for the source's next write" in regions.status("east").progress.error
+    set_full(False)
+    regions.catch_up("east", "west")
+    assert east(f"GET {A}") == b"new"

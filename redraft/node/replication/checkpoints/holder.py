@@ -23,7 +23,7 @@ from redraft.node.base.timers import Timer
 from redraft.node.core import NodeCore
 from redraft.node.replica.flush.storage import Checkpoint
 from redraft.node.replication.checkpoints import effect_records, rdb_records
-from redraft.node.replication.checkpoints.cuts import CutCheckpoints, MissedCutError, Reservation
+from redraft.node.replication.checkpoints.cuts import MAX_CUTS, CutCheckpoints, MissedCutError, Reservation
 from redraft.node.replication.checkpoints.rdb_records import Requirements
 from redraft.node.replication.coroutines import Task, is_done_within
 from redraft.node.sessions.sync_request import RdbContents
@@ -33,6 +33,9 @@ from redraft.rdb.formats import FORMATS
 
 LEASE_MS, ANSWER_MS = 30_000, 1000
 READ_CHUNKS = 2
+MAX_COPIES = MAX_CUTS - 1
+"""Leaves room for a backup, however slowly followers read."""
+BUSY = "TRYAGAIN too many full copies are in progress"
 EFFECTS = "effects"
 """The encoding for a standby. The others are the names of RDB formats."""
 
@@ -131,6 +134,9 @@ class CheckpointHolder:
     def _on_step(self, sender: NodeId, step: Step, respond: Callable[[Result], None]) -> None:
         node, token = self._node, step.token
         if token not in self._held and isinstance(step.action, Reserve) and not node.loading:
+            if len(self._held) >= MAX_COPIES:
+                respond(Result(error=BUSY))
+                return
             groups = step.action.groups
             if all(shard_index_of(group) < len(node.shards) for group in groups):
                 self._held[token] = _Held(self._cuts.reserve(token, groups), self._lease(token))

@@ -8,7 +8,7 @@ import msgspec
 
 from redraft.errors import CommandError
 from redraft.ids import NodeId
-from redraft.keyspace.replication import NEW_SHARD, WITHOUT_SLOTS, Position
+from redraft.keyspace.replication import Position
 from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.replication.coroutines import Future, Task, sleep
@@ -33,15 +33,6 @@ _Found = dict[bytes, Acknowledged]
 """By replication id."""
 ACKNOWLEDGED = QueryKind("psync.acknowledged", bool, _Found)
 """The question says whether to include the gateways, which have no links to each other."""
-
-
-def has_passed(position: Position, cut: Position) -> bool:
-    """Whether a position is known to be at or after a cut. An epoch cannot be compared with a log index."""
-    pairs = [(position.points.get(shard, NEW_SHARD), wanted) for shard, wanted in cut.points.items()]
-    return all(
-        (own.term == WITHOUT_SLOTS) == (wanted.term == WITHOUT_SLOTS) and own.log_index >= wanted.log_index
-        for own, wanted in pairs
-    )
 
 
 class Drain:
@@ -70,7 +61,7 @@ class Drain:
                 cuts.append((await self._register.read()).position)  # a shard may have gained or lost all its slots
             found = await self._ask([node.id, *metadata.nodes], relays=True)
             wanted = [each for name, each in found.items() if only in (None, name)]
-            done = [each for each in wanted if each.position and any(has_passed(each.position, cut) for cut in cuts)]
+            done = [each for each in wanted if each.position and any(map(each.position.has_reached, cuts))]
             is_late = node.monotonic_ms() >= until_ms
             if done and (is_late or len(done) == len(wanted)):
                 return done

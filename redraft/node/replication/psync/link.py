@@ -21,7 +21,7 @@ from redraft.keyspace.replication import Needs, Position, encode
 from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.replication.checkpoints.rdb_records import CHUNK_BYTES, Requirements
-from redraft.node.replication.coroutines import Task, is_done_within, sleep
+from redraft.node.replication.coroutines import Task, in_steps, is_done_within, sleep
 from redraft.node.replication.psync.handshake import EOF, Handshake, requirements_of
 from redraft.node.replication.psync.histories import MAX_MARKS, Histories, History, Mark
 from redraft.node.replication.stream.full_copy import ClusterCheckpoint
@@ -31,7 +31,7 @@ from redraft.node.sessions.session import Session
 from redraft.rdb import file_writer
 from redraft.rdb.formats import FORMATS
 from redraft.resp.parser import pack_large
-from redraft.shard.redis_effects import for_redis
+from redraft.shard.redis_effects import conversion
 
 KEEPALIVE_MS, MAX_POLL_MS = 1000, 50
 MULTI, EXEC, PING, GETACK = (pack_large(each.split()) for each in (b"MULTI", b"EXEC", b"PING", b"REPLCONF GETACK *"))
@@ -188,23 +188,25 @@ class Link:
         if marker:  # it finds the marker only at the end of its input
             await self._wait(lambda: self._acknowledgements > 0)
 
-    async def stream(self) -> None:
-        """Send batches until an error."""
+    async def stream(self, on_following: Callable[[], None]) -> None:
+        """Send batches until an error. `on_following` is called repeatedly once the follower has an offset."""
         node, reader, history = self._node, self._reader, self.history
         assert reader is not None
         assert history is not None
         self.state, position, active_ms = "online", reader.position, self.session.last_active_ms
         heard_ms = advanced_ms = self._running_ms()
-        reading = Task(node, reader.read())
+        reading = Task(node, self._next(history, reader))
         try:
             while True:
+                if self.is_psync and self.acknowledged is not None:
+                    on_following()
                 if await is_done_within(node, KEEPALIVE_MS, reading):
-                    batch, data = await self._next(history, reading)
+                    batch, data = await reading
                     if data:
                         await self._extend(history, data, batch.position)
                     if batch.position != position:
                         position, advanced_ms = batch.position, self._running_ms()
-                    reading = Task(node, reader.read())
+                    reading = Task(node, self._next(history, reader))
                 await self._keep_alive(history, position)
                 if active_ms != (active_ms := self.session.last_active_ms) or not self.is_psync:
                     heard_ms = self._running_ms()
@@ -213,9 +215,9 @@ class Link:
         finally:
             reading.cancel()
 
-    async def _next(self, history: History, reading: Task[Batch]) -> tuple[Batch, bytes]:
+    async def _next(self, history: History, reader: Reader) -> tuple[Batch, bytes]:
         try:
-            commands = (batch := await reading).commands
+            commands = (batch := await reader.read()).commands
             if not self.fits(history):
                 raise CommandError("ERR databases or repl-format has changed, so it needs a full copy")
             self.require(needed := requirements_of(batch.needs))
@@ -224,7 +226,8 @@ class Link:
             raise
         if batch.needs & Needs.TRANSLATION.value:
             features = needed.features | FORMATS[history.rdb_format].features
-            commands = for_redis(commands, self.handshake.rdb_format(self._node.settings, features))
+            rdb_format = self.handshake.rdb_format(self._node.settings, features)
+            commands = await in_steps(self._node, conversion(commands, rdb_format))
         return batch, commands and b"".join((MULTI, commands, EXEC))
 
     async def _keep_alive(self, history: History, position: Position) -> None:

@@ -110,7 +110,7 @@ class Replicas:
                 log.info("sending replica %s a full copy in the format %s", link.address, history.rdb_format)
                 self._accept(link, b"+FULLRESYNC %s %d\r\n" % (history.id, history.first_offset))
                 await link.send_snapshot(history, checkpoint)
-        await link.stream()
+        await link.stream(self._source.keep_recording)
 
     async def _ensure_stream(self) -> None:
         """A node that has just started may not know the feature level yet."""
@@ -121,7 +121,7 @@ class Replicas:
             if node.monotonic_ms() >= until_ms:
                 raise CommandError(NO_LEADER)
             await sleep(node, LEVEL_POLL_MS)
-        await self._source.ensure_recording()
+        await self._source.ensure_recording(is_provisional=True)
 
     def _accept(self, link: Link, reply: bytes) -> None:
         if link.is_psync:

@@ -9,9 +9,11 @@ from __future__ import annotations
 import logging
 from typing import Any
 
+from redraft.commands.errors import OUT_OF_MEMORY
 from redraft.commands.replication import DIVERGED, INSTALL
+from redraft.error_codes import NO_DISK, NODE_FULL
 from redraft.errors import CommandError
-from redraft.keyspace.replication import Position, ReplicationState, Role
+from redraft.keyspace.replication import Position, Receipts, ReplicationState, Role
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.replication.coroutines import Task, sleep
 from redraft.node.replication.register import Register
@@ -20,12 +22,18 @@ from redraft.node.replication.status import Progress
 from redraft.node.replication.stream.messages import Changes, Chunks, Copy, Describe, Description, Identity, Read
 from redraft.node.replication.stream.records import GONE
 from redraft.node.replication.users import UserCopier, UserList
+from redraft.shard.source_effects import adds_data
 
 log = logging.getLogger("redraft.replication")
 
 IDLE_COMMIT_MS = 1000
 """How often a position is stored without any effects."""
 OUTCOME_POLL_MS = 20
+_SHORTAGES = {
+    OUT_OF_MEMORY: "its maxmemory is raised",
+    NODE_FULL: "its nodes have more memory",
+    NO_DISK: "its nodes have more free disk space",
+}
 
 
 def require_compatible(
@@ -39,7 +47,7 @@ def require_compatible(
 
 
 class Following:
-    """One node's attempt, from a state that it has read until an error or the promotion."""
+    """One node's attempt, from a state that it has read until an error, a new copy or the promotion."""
 
     def __init__(
         self,
@@ -55,9 +63,9 @@ class Following:
         self._written_ms = self._examined_fence = 0
 
     async def run(self) -> None:
-        """Raises CommandError."""
+        """Raises CommandError. It returns after a full copy, whose last steps are taken by `Register.read`."""
         await self._on_identity(await self._link.connect())
-        while (state := self._state).role is Role.STANDBY:
+        while (state := self._state).role is Role.STANDBY and not state.receipts:
             if state.accepted:
                 await self._await_outcome()
             elif state.position is None or state.needs_copy:
@@ -74,7 +82,13 @@ class Following:
         except CommandError as error:
             if error.text.startswith(DIVERGED):
                 await self._register.update(lambda state: {"needs_copy": True} if state.role is Role.STANDBY else None)
+            if (shortage := _SHORTAGES.get(error.text)) is not None:
+                self._progress.is_full = True
+                wanted = "a full copy beside its earlier data" if self._state.staging else "the source's next write"
+                raise CommandError(f"ERR the standby has no room for {wanted}, and continues once {shortage}") from None
             raise
+        if self._progress.is_full and adds_data(effects, self._node.table):
+            self._progress.is_full = False
         self._written_ms = self._node.monotonic_ms()
 
     async def _on_identity(self, identity: Identity) -> None:
@@ -101,7 +115,10 @@ class Following:
                 following.cancel()
         await self._stage(chunks)
         await self._adopt((await self._link.ask(Describe(), Description)).users)
-        await self._write(INSTALL + chunks.end.commands, staging=0, position=chunks.end.position, needs_copy=False)
+        end = chunks.end
+        await self._write(
+            INSTALL + end.commands, receipts=Receipts.DROPPING_OLD, position=end.position, needs_copy=False
+        )
         log.info("standby: the copy of %d bytes is complete", self._progress.copied_bytes)
 
     async def _stage(self, chunks: Chunks) -> None:
@@ -112,14 +129,14 @@ class Following:
 
     async def _stream(self, position: Position) -> None:
         """Apply batches up to a new fence, while fetching the next ones."""
-        following = Task(self._node, self._link.ask(Read(position), Changes))
+        following = Task(self._node, self._link.ask(Read(position, self._progress.is_full), Changes))
         advanced_ms = self._node.monotonic_ms()
         try:
             while position.fence in (0, self._examined_fence):
                 changes = await following
                 complete_ms, position = position.complete_ms, changes.batches[-1].position
                 if position.fence in (0, self._examined_fence):
-                    following = Task(self._node, self._link.ask(Read(position), Changes))
+                    following = Task(self._node, self._link.ask(Read(position, self._progress.is_full), Changes))
                 await self._apply(changes)
                 if position.complete_ms > complete_ms or any(each.commands for each in changes.batches):
                     advanced_ms, self._progress.error = self._node.monotonic_ms(), ""
@@ -163,7 +180,7 @@ class Following:
         successor = source.state.peer
         if source.state.active_fence == fence and successor and successor.cluster == await self._register.identify():
             await self._adopt(source.users)
-            await self._write(accepted=fence, fence=0, is_recording=True)
+            await self._write(accepted=fence, fence=0, is_recording=True, is_provisional=False)
         self._examined_fence = fence
 
     async def _await_outcome(self) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 from bisect import bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -25,12 +25,15 @@ from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.replica.flush.log_retention import PINNED_DIVISOR, RETAINED_DIVISOR
 from redraft.node.replica.flush.storage import DerivedFiles
-from redraft.node.replication.coroutines import Future
+from redraft.node.replication.coroutines import Future, Task, in_steps
 from redraft.node.replication.stream.records import Page, Record
+from redraft.shard.encoding_steps import finished
 
 log = logging.getLogger("redraft.replication")
 
 SEGMENT_BYTES, CACHED_BYTES, FILE_BYTES = 1 << 20, 32 << 20, 4096
+MAX_UNFINISHED = 4
+"""Further large values are encoded at once, which slows their writer and bounds the memory."""
 OBJECT_BYTES = 270
 """The memory of a record beyond its encoded size."""
 _CHECKSUM_BYTES = 8
@@ -74,6 +77,8 @@ class EffectLog:
         self._open: dict[int, Segment] = {}
         self._cached: dict[Segment, int] = {}
         """The closed segments that have their records, with their memory, least recently used first."""
+        self._unfinished: set[Segment] = set()
+        """The closed segments whose last record is being encoded."""
         self._number = self.size_bytes = self._cached_bytes = 0
         self.added_bytes = 0
         """The size of all segments that this process has closed."""
@@ -99,8 +104,10 @@ class EffectLog:
         self.end(shard)
         self._open[shard] = Segment(shard, point, point, records=[])
 
-    def append(self, shard: int, point: Point, record: Record | None) -> None:
-        """Add a shard's next entry."""
+    def append(
+        self, shard: int, point: Point, record: Record | None, steps: Generator[None, None, None] | None = None
+    ) -> None:
+        """Add a shard's next entry. For `steps`, see `EffectRecorder.unfinished`."""
         if (segment := self._open[shard]).last.term != point.term:
             self.save(shard)
             segment = self._open[shard]
@@ -108,9 +115,23 @@ class EffectLog:
         if record is not None:
             assert segment.records is not None
             segment.records.append(record)
+            if steps is not None and len(self._unfinished) >= MAX_UNFINISHED:
+                finished(steps)
+            elif steps is not None:
+                self._unfinished.add(segment)
+                task = Task(self._node, in_steps(self._node, steps))
+                task.on_done = partial(self._on_finished, segment, task)
             segment.size_bytes += record.size_bytes()
-            if segment.size_bytes >= SEGMENT_BYTES or record.last_epoch or segment.after.term == WITHOUT_SLOTS:
+            if segment.size_bytes >= SEGMENT_BYTES or steps or record.last_epoch or segment.after.term == WITHOUT_SLOTS:
                 self.begin(shard, record.end)
+
+    def _on_finished(self, segment: Segment, task: Task[None]) -> None:
+        self._unfinished.remove(segment)
+        if segment.records is not None and task.result is not None:
+            self._drop(segment)
+        elif segment.records is not None:
+            segment.size_bytes += (size := segment.records[-1].size_bytes())
+            self._on_closed(segment, size)
 
     def save(self, shard: int) -> None:
         """Start to write all records of a shard."""
@@ -123,8 +144,12 @@ class EffectLog:
             return
         segment.number = self._number = self._number + 1
         self._closed[shard].append(segment)
-        self.size_bytes, self.added_bytes = self.size_bytes + segment.size_bytes, self.added_bytes + segment.size_bytes
-        self._jobs.add(partial(self._write_job, segment))
+        self._on_closed(segment, segment.size_bytes)
+
+    def _on_closed(self, segment: Segment, added_bytes: int) -> None:
+        self.size_bytes, self.added_bytes = self.size_bytes + added_bytes, self.added_bytes + added_bytes
+        if segment not in self._unfinished:
+            self._jobs.add(partial(self._write_job, segment))
         self.trim()
 
     def _write_job(self, segment: Segment) -> Job | None:
@@ -225,6 +250,8 @@ class EffectLog:
             segment, later_bytes = self._find(shard, page.end)
             if segment is None:
                 return None if page.end == point else page
+            if segment in self._unfinished:
+                break
             if (records := segment.records) is None and (records := await self._maybe_load(segment)) is None:
                 continue
             first = end = 0 if page.end == segment.after else bisect_right(records, page.end.log_index, key=_INDEX)
@@ -253,7 +280,7 @@ class EffectLog:
 
     async def _maybe_load(self, segment: Segment) -> list[Record] | None:
         """Drops the segment if it is unreadable."""
-        found, finished = list[list[Record]](), Future[None]()
+        found, done = list[list[Record]](), Future[None]()
 
         def read() -> None:
             data = memoryview(self._files[segment.shard].read(segment.name))
@@ -261,8 +288,8 @@ class EffectLog:
                 raise OSError(f"{segment.name} is corrupt")
             found.append(msgspec.msgpack.decode(data[_CHECKSUM_BYTES:], type=list[Record]))
 
-        self._jobs.add(partial(self._job, read, partial(finished.set, None)))
-        await finished
+        self._jobs.add(partial(self._job, read, partial(done.set, None)))
+        await done
         if segment in self._closed[segment.shard]:
             if not found:
                 self._drop(segment)

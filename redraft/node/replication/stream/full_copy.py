@@ -25,7 +25,7 @@ from redraft.node.sessions.sync_request import MAX_CUT_ATTEMPTS
 from redraft.node.shards.context import ShardContext
 from redraft.resp.parser import pack_large
 
-RENEW_MS, RETRY_MS, READ_MS = 2000, 200, 1000
+RENEW_MS, RETRY_MS, BUSY_MS, READ_MS = 2000, 200, 1000, 1000
 SILENCE_MS, RECONNECT_MS = 20_000, 3000
 """How long to wait for a node's answer, and for a lost link to it."""
 UNREAD_MS = 300_000
@@ -56,7 +56,7 @@ class ClusterCheckpoint:
                     raise
             self._release()
             await sleep(self._node, attempt * RETRY_MS)
-            await self._source.ensure_recording()  # which also finds the leaders
+            await self._source.ensure_recording(is_provisional=True)  # which also finds the leaders
         return await self._take()
 
     async def requirements(self) -> Requirements:
@@ -90,8 +90,22 @@ class ClusterCheckpoint:
             self._node.network.queries.tell(holder.RENEW, self._token, self._holders)
             if self._reader is not None:
                 self._reader.announce()
+            else:
+                self._source.announce()
 
-    async def _take(self) -> Position:
+    async def _reserve_when_free(self) -> dict[NodeId, list[GroupId]]:
+        """It holds nothing while it waits, since a reservation delays flushes and other cuts."""
+        while True:
+            try:
+                return await self._reserve()
+            except CommandError as error:
+                if error.text != holder.BUSY:
+                    raise
+            self._release()
+            await sleep(self._node, BUSY_MS)
+
+    async def _reserve(self) -> dict[NodeId, list[GroupId]]:
+        """Returns the shards of each leader."""
         node, led = self._node, dict[NodeId, list[GroupId]]()
         self._token = node.random.randbytes(16)
         for each in node.shards:
@@ -100,6 +114,10 @@ class ClusterCheckpoint:
         for leader, groups in sorted(led.items()):
             self._holders.append(leader)
             await self._ask(leader, holder.Reserve(groups))
+        return led
+
+    async def _take(self) -> Position:
+        led = await self._reserve_when_free()
         state, position, _ = await self._register.read(self._token)
         indexes = {shard: point.log_index for shard, point in position.points.items() if point.term != WITHOUT_SLOTS}
         if not state.is_recording or {*indexes}.difference(*led.values()):

@@ -86,12 +86,12 @@ class Merge:
             self.feeds[shard] = Feed(shard, NEW_SHARD)
         return self.feeds[shard]
 
-    def take(self) -> tuple[Batch, bool]:
+    def take(self, max_bytes: int = BATCH_BYTES) -> tuple[Batch, bool]:
         """The next effects, possibly none, and whether more are ready. Raises CommandError with `GONE`."""
         commands, needs, size = list[bytes](), 0, 0
         first_us = last_us = 0
         self.overflowing.clear()
-        while size < BATCH_BYTES and (feed := self._maybe_next()) is not None:
+        while size < max_bytes and (feed := self._maybe_next()) is not None:
             record = feed.records[0][0]
             if (joined := _maybe_joined(parts := self._parts(feed, record))) is None:
                 if commands:
@@ -109,7 +109,7 @@ class Merge:
             if record.seals or record.takes:
                 self._sealed = self._sealed.difference(record.takes).union(record.seals)
         times_ms = (first_us // 1000, last_us // 1000) if commands else ()
-        return Batch(b"".join(commands), needs, self._position(), times_ms), size >= BATCH_BYTES
+        return Batch(b"".join(commands), needs, self._position(), times_ms), size >= max_bytes
 
     def is_drained(self, round_number: int) -> bool:
         """Whether it has passed on all that was acknowledged before a round."""

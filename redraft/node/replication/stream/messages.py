@@ -38,6 +38,8 @@ class Read(_Request, frozen=True):
     """Gets `Changes` within about a second, or the error `GONE`."""
 
     position: Position
+    is_stepwise: bool = False
+    """Asks for the smallest batches, so that a full standby can apply a deletion without the writes after it."""
 
 
 class Changes(msgspec.Struct, frozen=True, array_like=True):

@@ -47,6 +47,8 @@ class Recording:
     def on_discontinuity(self, shard: Shard) -> None:
         """See `LogObserver`."""
         shard.executor.take_effects()
+        if shard.executor.recorder is not None:
+            shard.executor.recorder.unfinished = None
         if shard.keyspace.library.replication.is_recording:
             self._begin()
         else:
@@ -56,6 +58,9 @@ class Recording:
     def on_applied(self, shard: Shard) -> None:
         """See `LogObserver`."""
         keyspace, applied, effects = shard.keyspace, shard.applied, shard.executor.take_effects()
+        steps = None
+        if (recorder := shard.executor.recorder) is not None:
+            steps, recorder.unfinished = recorder.unfinished, None
         time_us = self._node.clock.now_us() if self._shard_ctx.is_ready_leader else 1000 * applied.time_ms
         record, had_slots = Record(applied.index, applied.term, time_us, effects), self._has_slots
         if (state := keyspace.library.replication) is not self._state:
@@ -74,7 +79,7 @@ class Recording:
         if had_slots or self._has_slots:
             is_kept = effects or record.step or record.seals or record.takes or had_slots != self._has_slots
             point = Point(applied.index, applied.term)
-            self._effects.append(shard.group, point, record if is_kept or record.fence is not None else None)
+            self._effects.append(shard.group, point, record if is_kept or record.fence is not None else None, steps)
 
     def _note_transaction(self, record: Record, new: Ledger) -> None:
         old, self._ledger, group = self._ledger, new, self._shard.group

@@ -5,11 +5,12 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 
 from redraft.errors import CommandError
 from redraft.ids import MAX_SHARDS, GroupId, NodeId
 from redraft.keyspace.ownership import has_slots
-from redraft.keyspace.replication import WITHOUT_SLOTS, Point, Position, Role
+from redraft.keyspace.replication import WITHOUT_SLOTS, Point, Position, ReplicationState, Role
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.replication.coroutines import Task, sleep
 from redraft.node.replication.register import Register
@@ -23,6 +24,8 @@ from redraft.node.shards.context import ShardContext
 log = logging.getLogger("redraft.replication")
 
 PIN_MS, UNUSED_MS = 4 * ANNOUNCE_MS, 600_000
+SILENT_PERIODS = 3
+"""A provisional recording ends after this many times `ANNOUNCE_MS` without a reader."""
 CONFIRM_POLL_MS, CONFIRM_POLLS = 5, 20
 
 
@@ -38,12 +41,30 @@ class StreamSource:
         """The time and `EffectLog.added_bytes` at the last sign of a follower."""
         node.network.queries.serve_later(FETCH, lambda _, fetch, respond: Task(node, self._answer(fetch, respond)))
         node.network.queries.serve(IN_USE, self._on_in_use)
+        self._watcher: Task[None] | None = None
+        self._keeping: Task[ReplicationState] | None = None
+        status.changed.subscribe(self._watch_provisional)
 
-    async def ensure_recording(self) -> None:
+    async def ensure_recording(self, *, is_provisional: bool = False) -> None:
         """Have all replicas record from now on. Raises CommandError."""
-        self._node.network.queries.tell(IN_USE, {}, self._node.config.metadata.nodes)
+
+        def edit(state: ReplicationState) -> dict[str, bool] | None:
+            suffices = state.is_recording and (is_provisional or not state.is_provisional)
+            return None if suffices else {"is_recording": True, "is_provisional": is_provisional}
+
+        self.announce()
         await self._register.identify()
-        await self._register.update(lambda state: None if state.is_recording else {"is_recording": True})
+        await self._register.update(edit)
+
+    def announce(self) -> None:
+        """Like `Reader.announce`, for a follower that has no position yet."""
+        self._node.network.queries.tell(IN_USE, {}, sorted({self._node.id, *self._node.config.metadata.nodes}))
+
+    def keep_recording(self) -> None:
+        """Note a follower that could resume after an outage."""
+        if self._status.state.is_provisional and (self._keeping is None or self._keeping.is_done):
+            update = self._register.update(lambda state: {"is_provisional": False} if state.is_provisional else None)
+            self._keeping = Task(self._node, update)
 
     async def open(self, position: Position) -> Reader:
         """Raises CommandError, with `GONE` for another cluster's position."""
@@ -101,6 +122,27 @@ class StreamSource:
         now_ms = self._node.monotonic_ms()
         points = [each[segment.shard] for until_ms, each in self._pins if until_ms > now_ms and segment.shard in each]
         return any(each.term != WITHOUT_SLOTS and each.log_index < segment.last.log_index for each in points)
+
+    def _watch_provisional(self) -> None:
+        is_watching = self._watcher is not None and not self._watcher.is_done
+        if self._status.state.is_provisional and not (is_watching or self._node.is_gateway):
+            self._watcher = Task(self._node, self._end_provisional())
+
+    async def _end_provisional(self) -> None:
+        """Only a leader decides, since a node that was cut off has heard of no reader."""
+        node, periods, used_ms = self._node, 0, 0
+
+        def edit(state: ReplicationState) -> dict[str, bool] | None:
+            is_unused = state.is_provisional and used_ms == self._used_ms
+            return {"is_recording": False, "is_provisional": False} if is_unused else None
+
+        while self._status.state.is_provisional:
+            used_ms = self._used_ms
+            await sleep(node, ANNOUNCE_MS)
+            is_silent = used_ms == self._used_ms and not node.loading and node.default_shard.is_ready_leader
+            if (periods := periods + 1 if is_silent else 0) >= SILENT_PERIODS:
+                with suppress(CommandError):
+                    await self._register.update(edit)
 
     def _stop_if_unused(self) -> None:
         settings, now_ms = self._node.settings, self._node.monotonic_ms()

@@ -9,6 +9,7 @@ from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.replication.register import Register
 from redraft.node.replication.stream.full_copy import FullCopies, FullCopy
+from redraft.node.replication.stream.merge import BATCH_BYTES
 from redraft.node.replication.stream.messages import (
     Changes,
     Chunks,
@@ -20,9 +21,12 @@ from redraft.node.replication.stream.messages import (
     Request,
 )
 from redraft.node.replication.stream.reader import ROUND_BYTES, Reader
+from redraft.node.replication.stream.records import Batch
 from redraft.node.replication.stream.source import StreamSource
 from redraft.node.replication.users import UserCopier
 from redraft.node.sessions.session import Session
+
+MAX_BATCHES = 64
 
 
 @dataclass(slots=True)
@@ -76,9 +80,11 @@ class Standbys:
     async def _read(self, standby: Standby, request: Read) -> Changes:
         if (reader := standby.reader) is None or reader.position != request.position:
             reader = await self._source.open(request.position)
-        standby.reader, batches = None, [await reader.read()]
-        while reader.has_more and sum([len(each.commands) for each in batches]) < ROUND_BYTES:
-            batches.append(await reader.read())
+        standby.reader, batches = None, list[Batch]()
+        while len(batches) < MAX_BATCHES and sum([len(each.commands) for each in batches]) < ROUND_BYTES:
+            batches.append(await reader.read(1 if request.is_stepwise else BATCH_BYTES))
+            if not reader.has_more:
+                break
         index = self._node.config.users.index
         users = None if index == standby.users_index else self._users.current()
         standby.reader, standby.users_index = reader, index

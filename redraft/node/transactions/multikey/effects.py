@@ -1,7 +1,8 @@
 """Divides a source's effects (`commands.effect_buffer`) among this cluster's shards.
 
-`owners` is always the shard index of each slot. Only a RENAME can need two shards. It is replaced by its result, which
-is computed from the current values; they cannot change meanwhile unless the replication state does.
+`owners` is always the shard index of each slot. Only a *rename* can need two shards: a RENAME, or a
+`COPY source target DB n REPLACE`. It is replaced by its result, which is computed from the current values; they cannot
+change meanwhile unless the replication state does.
 """
 
 from __future__ import annotations
@@ -21,7 +22,9 @@ from redraft.values import codec
 Calls = list[list[bytes]]
 _KEYLESS = frozenset({b"SELECT", b"FLUSHDB", b"FLUSHALL", b"SWAPDB"})
 _KEY_STEPS = {b"MSET": 2, b"DEL": 1}
-_IRREGULAR = _KEYLESS | {*_KEY_STEPS, b"RENAME", b"XGROUP", b"REDRAFT"}
+_RENAMES = frozenset({b"RENAME", b"COPY"})
+_IGNORE_VALUES = _RENAMES | {b"DEL", b"MOVE"}
+_IRREGULAR = _KEYLESS | {*_KEY_STEPS, *_RENAMES, b"XGROUP", b"REDRAFT"}
 _WITH_KEY = frozenset({b"STORE", b"EXTEND", b"RECEIPT", b"TRIM"})
 
 
@@ -33,17 +36,19 @@ def _maybe_key(argv: list[bytes]) -> bytes | None:
 
 def keys_of_effect(argv: list[bytes]) -> list[bytes]:
     """The keys that an effect names."""
-    if argv[0] in _KEY_STEPS or argv[0] == b"RENAME":
-        return argv[1 :: _KEY_STEPS.get(argv[0], 1)]
+    if argv[0] in _KEY_STEPS:
+        return argv[1 :: _KEY_STEPS[argv[0]]]
+    if argv[0] in _RENAMES:
+        return argv[1:3]
     return [] if (key := _maybe_key(argv)) is None else [key]
 
 
 def _spans_shards(argv: list[bytes], owners: Sequence[int]) -> bool:
-    return argv[0] == b"RENAME" and owners[key_slot(argv[1])] != owners[key_slot(argv[2])]
+    return argv[0] in _RENAMES and owners[key_slot(argv[1])] != owners[key_slot(argv[2])]
 
 
 def maybe_divide(calls: Calls, owners: Sequence[int], shards: Iterable[int]) -> list[bytes] | None:
-    """The encoded effects for each shard; None if a RENAME spans two."""
+    """The encoded effects for each shard; None if a rename spans two."""
     parts: dict[int, Calls] = {shard: [] for shard in shards}
     slots = iter(slots_of([argv[1] for argv in calls if argv[0] not in _IRREGULAR]))
     selection = [b"SELECT", b"0"]
@@ -71,7 +76,7 @@ def renamed_keys(calls: Calls, owners: Sequence[int]) -> set[bytes]:
     """The keys, in any database, whose values may be renamed to another shard."""
     keys: set[bytes] = set()
     for argv in reversed(calls):
-        if argv[0] == b"RENAME" and (argv[2] in keys or _spans_shards(argv, owners)):
+        if argv[0] in _RENAMES and (argv[2] in keys or _spans_shards(argv, owners)):
             keys.add(argv[1])
     return keys
 
@@ -83,16 +88,18 @@ def without_renames(
     table: CommandTable,
     context: Context,
 ) -> Calls:
-    """Replace each RENAME that spans shards. `records` has the database, key and record of the existing `renamed_keys`,
+    """Replace each rename that spans shards. `records` has the database, key and record of the existing `renamed_keys`,
     and `context` an empty keyspace."""
     keys, keyspace, result = renamed_keys(calls, owners), context.keyspace, Calls()
+    # Unless an effect changes one of the values, their records stand in for them as strings.
+    is_opaque = all(argv[0] in _IGNORE_VALUES or keys.isdisjoint(keys_of_effect(argv)) for argv in calls)
     for number, name, record in records:
-        value, deadline_ms = codec.decode(record)
+        value, deadline_ms = (record, None) if is_opaque else codec.decode(record)
         keyspace.ensure_database(number).put(name, value)
         keyspace.database(number).set_deadline(name, deadline_ms)
     with context.applying_effects():
         for argv in calls:
-            result += _result_of_rename(context, *argv[1:]) if _spans_shards(argv, owners) else [argv]
+            result += _result_of_rename(context, argv, is_opaque) if _spans_shards(argv, owners) else [argv]
             key, step = _maybe_key(argv), _KEY_STEPS.get(argv[0])
             if argv[0] == b"SELECT":
                 keyspace.ensure_database(int(argv[1]))
@@ -104,13 +111,18 @@ def without_renames(
     return result
 
 
-def _result_of_rename(context: Context, source: bytes, target: bytes) -> Calls:
+def _result_of_rename(context: Context, argv: list[bytes], is_opaque: bool) -> Calls:
+    name, source, target = argv[:3]
     if source not in context.db:
         return [[b"RENAME", source, source]]  # fails in the same way
-    return [
-        [*STORE, source, b"", b"0", b"grename_from"],
-        [*STORE, target, context.db.record(source), b"0", b"grename_to"],
-    ]
+    record = context.db.record(source)[1 if is_opaque else 0 :]
+    if name == b"COPY":
+        return [
+            [b"SELECT", argv[4]],
+            [*STORE, target, record, b"0", b"gcopy_to"],
+            [b"SELECT", b"%d" % context.database],
+        ]
+    return [[*STORE, source, b"", b"0", b"grename_from"], [*STORE, target, record, b"0", b"grename_to"]]
 
 
 def _empty(keyspace: Keyspace) -> None:
