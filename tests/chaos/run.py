@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from chaos import expiry, settings
 from chaos.faults import Event, Faults
+from chaos.followers import Followers
 from chaos.load import Load
 from chaos.network import Network
 from chaos.nodes import Nodes
@@ -45,10 +46,12 @@ def run(
     gateways: int = 0,
     source: Path | None = None,
     min_faults: int = 0,
+    redis_program: str | None = None,
     tell: Callable[[str], None] = lambda line: None,
 ) -> Outcome:
     """Run for at least `seconds` and `min_faults` faults. `kinds` restricts the faults, `pace` scales their durations
-    and gaps, and `arguments` are passed to every node. The nodes run the tree `source` if it is given."""
+    and gaps, and `arguments` are passed to every node. The nodes run the tree `source` if it is given. With
+    `redis_program`, that server and a standby follow the cluster."""
     random_ = random.Random(seed)
     nodes = Nodes(size, directory, network, *arguments, shards=shards)
     random_of_settings = random.Random(seed)
@@ -58,6 +61,7 @@ def run(
         nodes.add_gateway()
     load = Load(nodes, clients, seed, pause_seconds)
     faults = Faults(nodes, load, random_)
+    followers = Followers(nodes, redis_program, seed) if redis_program else None
     found: list[str] = []
 
     def on_thread_error(failure: threading.ExceptHookArgs) -> None:
@@ -68,6 +72,8 @@ def run(
     try:
         nodes.start_all()
         nodes.wait_for_leader()
+        if followers is not None:
+            followers.start()
         load.start()
         end = time.monotonic() + seconds
         names = _in_rounds(sorted(kinds or faults.kinds), random_)
@@ -92,6 +98,7 @@ def run(
             found += nodes.wait_for_agreement()
         except TimeoutError as error:
             found.append(str(error))
+        found += followers.violations(tell) if followers else []
         tell("checking the histories")
         all_down = [(event.began, event.ended) for event in faults.events if event.name == "kill-all"]
         found += violations(load) + expiry.violations(load.lives, all_down) + bad_lines(nodes)
@@ -102,6 +109,8 @@ def run(
         return Outcome(page, figures, found, load, faults.events)
     finally:
         threading.excepthook = excepthook
+        if followers is not None:
+            followers.close()
         nodes.close()
         faults.close()
 
