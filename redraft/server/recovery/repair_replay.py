@@ -4,24 +4,29 @@ A write that replaces its keys makes them current. Any other passes the highest 
 
 An image whose log index is lost may already contain any prefix of the log, and no write may be applied twice. So a
 write that does not replace a key that may already contain it is removed, and the key is reported as possibly outdated.
+That includes the effects in a standby's REDRAFT APPLY. If those meet a doubt, the standby copies its source again.
 """
 
 from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
+from itertools import starmap
 
 from msgspec import structs
 
+from redraft.commands.replication import ANY_VERSION, APPLY, INSTALL, apply_call
 from redraft.errors import CommandError
 from redraft.keyspace import idempotency
 from redraft.keyspace.image_keys import image_key, prefix_of
 from redraft.keyspace.keyspace import KeyspaceMeta
+from redraft.keyspace.replication import Role, decode_state
 from redraft.node.commands.all import TABLE
 from redraft.raft.messages import Entry, EntryKind
 from redraft.server.recovery.repair_image import ImageSource
 from redraft.server.recovery.repair_meta import database_limit, with_databases
 from redraft.shard import entry as entries
+from redraft.shard.source_effects import effects_of
 from redraft.storage.sst.merged import Doubt, Record
 
 _VALID_TIME = re.compile(rb"[1-9]\d{0,14}")
@@ -53,6 +58,7 @@ class ReplayFilter:
             for each in (*self._databases, self._receipts)
         }
         self._has_doubts = bool(source.gaps or source.lacks_meta or source.unverified)
+        self._replication, self._needs_copy = keyspace.library.replication, False
 
     def add(self, record: Record) -> None:
         """Note a record of the new image, or a dropped one without its value."""
@@ -70,13 +76,14 @@ class ReplayFilter:
         if entry.kind is not EntryKind.NORMAL or not entry.data or not self._has_doubts:
             return entry
         commands = list(entries.commands(entry.data))
-        admitted = [each for each in commands if self._admit(*each)]
-        if len(admitted) == len(commands):
+        admitted = [
+            (number, self._filter_effects(argv) if argv[:2] == APPLY else argv)
+            for number, argv in commands
+            if self._admit(number, argv)
+        ]
+        if admitted == commands:
             return entry
-        fragments, selected = [], 0
-        for number, argv in admitted:
-            fragments += [entries.select(number)] * (number != selected) + [entries.pack(tuple(argv))]
-            selected = number
+        fragments = _fragments(admitted)
         header = entries.header(entry.data)
         return structs.replace(entry, data=entries.encode(header.time_ms, header.seed, fragments, level=header.level))
 
@@ -88,6 +95,26 @@ class ReplayFilter:
     def numbering(self) -> KeyspaceMeta:
         """The metadata that gives each key its database number after the replay."""
         return structs.replace(self._keyspace, generations=[each.generation for each in self._databases])
+
+    def _filter_effects(self, argv: list[bytes]) -> list[bytes]:
+        old, expected, new, effects = self._replication, int(argv[2]), decode_state(argv[3]), argv[4]
+        if ANY_VERSION < expected < old.version:
+            return argv  # It has no effect.
+        if not old.staging and (calls := [*effects_of(argv)]):
+            admitted = []
+            for call in calls:
+                admitted += [call] * self._admit(*call)
+                keys = self._keys(*call) if call[0] < len(self._databases) else []
+                self._needs_copy |= any(starmap(self._doubt, keys))
+            effects = effects if admitted == calls else b"".join(_fragments(admitted))
+        # Doubts are not followed through a staged copy. After a lost meta record, the version may be too old.
+        self._needs_copy |= effects.startswith(INSTALL) or expected > old.version
+        if expected > old.version and new.staging:
+            effects = b""
+        self._replication = (
+            structs.replace(new, needs_copy=True) if self._needs_copy and new.role is Role.STANDBY else new
+        )
+        return apply_call(min(expected, old.version), self._replication, effects)
 
     def _admit(self, number: int, argv: list[bytes]) -> bool:
         name, databases = argv[0].upper(), self._databases
@@ -136,10 +163,18 @@ class ReplayFilter:
         return any(word == b"%d" % number for number in range(self._keyspace.limit))
 
 
+def _fragments(calls: list[tuple[int, list[bytes]]]) -> list[bytes]:
+    fragments, selected = [], 0
+    for number, argv in calls:
+        fragments += [entries.select(number)] * (number != selected) + [entries.pack(tuple(argv))]
+        selected = number
+    return fragments
+
+
 def _replaces(argv: list[bytes]) -> bool:
     """Whether a write succeeds, and its result does not depend on earlier values. Invalid writes are logged too."""
     match argv[0].upper(), argv[1:]:
-        case (b"DEL" | b"UNLINK", _) | (b"SET", [_, _]):
+        case (b"DEL" | b"UNLINK", _) | (b"SET", [_, _]) | (b"REDRAFT", [b"STORE", *_]):
             return True
         case b"MSET", pairs:
             return len(pairs) % 2 == 0
