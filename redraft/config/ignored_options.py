@@ -23,7 +23,6 @@ from redraft.config.scalar_types import (
     Memory,
     MemoryOrPercent,
     OptionType,
-    Secret,
     Text,
 )
 
@@ -147,8 +146,6 @@ IGNORED_OPTIONS = (
             "lua-replicate-commands": "yes",
         }),
         *_newer(_SIZE, {"replica-full-sync-buffer-limit": "0"}),
-        *_newer(Secret(), {"primaryauth": ""}),
-        *_newer(_TEXT, {"primaryuser": ""}),
     ),
     _group(
         "Cluster state is replicated by Raft; there is no gossip protocol or cluster bus to configure.",

@@ -297,8 +297,9 @@ _EFFECTIVE = (
 
     _row(REPLICATION, "masteruser", _TEXT, "",
          "The user as which a standby logs in to its source; empty means the default user. Set it on all nodes of "
-         "both clusters, since a switchover reverses the direction."),
-    _row(REPLICATION, "masterauth", Secret(), "", "The password of masteruser; empty means that none is sent."),
+         "both clusters, since a switchover reverses the direction.", alias="primaryuser"),
+    _row(REPLICATION, "masterauth", Secret(), "", "The password of masteruser; empty means that none is sent.",
+         alias="primaryauth"),
     _row(RAFT, "node-id", Int(0, LONG_MAX), "0",
          "This node's ID, for its first start with initial-cluster. 0 uses the ID in the data directory, or else "
          "the initial-cluster entry with this node's port.",
@@ -561,5 +562,7 @@ BY_NAME: dict[str, Option] = _build()
 """All options, by name and alias."""
 OPTIONS: tuple[Option, ...] = tuple(dict.fromkeys(BY_NAME.values()))
 """All options, in declaration order."""
+HIDDEN_ALIASES = frozenset({"primaryauth", "primaryuser"})
+"""Like `Option.hidden`."""
 FOR_CONFIG = {name: each for name, each in BY_NAME.items() if name not in ("loadmodule", "rename-command")}
 """Options visible to CONFIG, by name and alias. As in Redis, a few others exist only at startup."""

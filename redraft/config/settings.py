@@ -48,7 +48,7 @@ from redraft.config.file import (
 )
 from redraft.config.ignored_options import ALTERNATE_SPELLINGS, UNENFORCEABLE
 from redraft.config.list_types import OutputLimit, OutputLimits
-from redraft.config.options import BY_NAME, FOR_CONFIG, OPTIONS, SECTIONS, Option
+from redraft.config.options import BY_NAME, FOR_CONFIG, HIDDEN_ALIASES, OPTIONS, SECTIONS, Option
 from redraft.config.redaction import redact_line
 from redraft.config.scalar_types import OptionError, split_argument
 from redraft.config.user_sources import ACL_FILE, ARGUMENTS, CONFIG_FILE, FROM_PARENT, INCLUDES, UserSources
@@ -396,7 +396,7 @@ class Settings:
                 continue
             matches = matcher(pattern.lower())
             for name, option in FOR_CONFIG.items():
-                if not option.hidden and matches(name.encode()):
+                if not (option.hidden or name in HIDDEN_ALIASES) and matches(name.encode()):
                     found.setdefault(name, name)
         return [
             (found[name], option.kind.show(self.value(option))) for name, option in FOR_CONFIG.items() if name in found

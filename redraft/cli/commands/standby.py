@@ -55,6 +55,11 @@ def _addresses(text: str, *, for_nodes: bool = True) -> list[str]:
     return [each.url if each.tls else each.address for each in endpoints]
 
 
+def _add_timeout(verb: argparse.ArgumentParser, seconds: float, text: str) -> None:
+    text += f" (default: {seconds:g})"
+    verb.add_argument("--timeout", type=duration, default=seconds, metavar="SECONDS", help=text)
+
+
 def build_parser() -> Parser:
     """The argument parser of `redraft standby`."""
     examples = {verb: f"redraft standby {verb} {example}" for verb, (_, example) in VERBS.items()}
@@ -78,13 +83,7 @@ def build_parser() -> Parser:
         )
         verb.add_argument("--discard", action="store_true", help="replace this cluster's data by that of the other")
         verb.add_argument("--no-wait", action="store_true", help="do not wait until it has caught up")
-        verb.add_argument(
-            "--timeout",
-            type=duration,
-            default=120.0,
-            metavar="SECONDS",
-            help="stop waiting after this long without progress (default: 120)",
-        )
+        _add_timeout(verb, 120.0, "stop waiting after this long without progress")
     rejoin.add_argument("--save", metavar="FILE", help="write the reported writes to a file, for redis-cli --pipe")
     switchover.add_argument(
         "--standby",
@@ -93,13 +92,7 @@ def build_parser() -> Parser:
         metavar="ADDRESSES",
         help="where the source reaches this cluster (default: those of -a, or else the announced ones)",
     )
-    switchover.add_argument(
-        "--timeout",
-        type=duration,
-        default=30.0,
-        metavar="SECONDS",
-        help="the limit for catching up, and again for draining while writes are fenced (default: 30)",
-    )
+    _add_timeout(switchover, 30.0, "the limit for catching up, and again for draining while writes are fenced")
     promote.add_argument("--force", action="store_true", help="required: accept that the latest writes may be lost")
     fencing = promote.add_mutually_exclusive_group()
     fencing.add_argument("--no-fence", action="store_true", help="do not contact the source")

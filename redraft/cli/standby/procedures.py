@@ -17,7 +17,7 @@ from redraft.cluster.live_copies import DETACHED, FOLLOWING, STANDBY
 from redraft.common.addresses import is_loopback, split_address
 from redraft.errors import EXIT_REFUSED, EXIT_UNKNOWN_OUTCOME, MESSAGE_SEPARATOR, UserError
 from redraft.keyspace.replication import Peer, Role
-from redraft.node.replication.standby.link import TLS_SCHEME
+from redraft.node.replication.standby.link import TLS_SCHEME, is_local
 from redraft.node.replication.standby.switchover import follows
 from redraft.node.replication.stream.messages import Description, Hello, Identity
 
@@ -33,8 +33,13 @@ def _refused(text: str) -> UserError:
     return UserError(text, exit_code=EXIT_REFUSED)
 
 
-def _addresses_of(peer: Peer | None) -> tuple[str, ...]:
-    return () if peer is None else peer.addresses + peer.discovered
+def addresses_of(peer: Peer | None, here: Remote) -> list[str]:
+    """Where the credentials for a standby may be sent to reach its source. TLS is never given up."""
+    if peer is None:
+        return []
+    is_near = any(map(is_local, here.addresses.split(",")))
+    found = [*peer.addresses, *(each for each in peer.discovered if is_near or not is_local(each))]
+    return found if here.tls is None else [TLS_SCHEME + each.removeprefix(TLS_SCHEME) for each in found]
 
 
 def _require_cluster(remote: Remote, cluster: str) -> None:
@@ -99,7 +104,7 @@ class Procedures:
             raise _refused("this cluster is not a standby: name the one that is to become the primary with -a")
         addresses = ",".join(own_addresses or self._own_addresses(state.peer))
         request = "SWITCHOVER", addresses, "TIMEOUT", str(max(1, round(1000 * timeout_seconds)))
-        with self._other(_addresses_of(state.peer)) as source:
+        with self._other(addresses_of(state.peer, self._here)) as source:
             try:
                 _require_cluster(source, state.peer.cluster)
             except UserError as error:
@@ -154,7 +159,7 @@ class Procedures:
         """Accept writes. A source that answers is fenced and drained first."""
         state, warning, is_fenced, is_drained = self._here.describe().state, "", False, False
         is_standby = state.role is Role.STANDBY
-        addresses = self._source or (_addresses_of(state.peer) if is_standby else ())
+        addresses = self._source or (addresses_of(state.peer, self._here) if is_standby else ())
         if state.role is Role.FENCED:
             warning = "the fence is lifted: make sure that no other cluster accepts the same clients' writes"
         elif state.position is None:

@@ -8,7 +8,7 @@ from typing import Any, Protocol, TypeVar
 
 import msgspec
 
-from redraft.common.addresses import is_loopback
+from redraft.common.addresses import is_loopback, is_wildcard, split_address
 from redraft.errors import CommandError
 from redraft.keyspace.replication import Peer, encode
 from redraft.node.base.state import NodeState, ShardState
@@ -36,7 +36,16 @@ Dial = Callable[[str], Connection]
 """Takes an address as in `Peer`."""
 
 
-def _is_local(address: str) -> bool:
+def _is_plain(address: str) -> bool:
+    """Whether it is one machine's HOST:PORT, and so cannot choose a scheme or credentials."""
+    try:
+        return "," not in split_address(address)[0] and not is_wildcard(address)
+    except ValueError:
+        return False
+
+
+def is_local(address: str) -> bool:
+    """Whether an address of a `Peer` names a different server on each machine."""
     return is_loopback(address.removeprefix(TLS_SCHEME).rpartition(":")[0].strip("[]"))
 
 
@@ -95,10 +104,11 @@ class Link:
             raise CommandError(f"ERR {self.address} now belongs to another cluster")
 
     def with_members(self, identity: Identity) -> Peer:
-        """Its peer with the id and the addresses that a node has reported."""
+        """Its peer with the id and the addresses that a node has reported after the login. They get the password, so
+        they inherit the TLS of this connection."""
         scheme = TLS_SCHEME if self.address.startswith(TLS_SCHEME) else ""
-        is_near = any(map(_is_local, self.peer.addresses))  # otherwise another server could get the password
-        usable = [each for each in identity.addresses if is_near or not _is_local(each)]
+        is_near = any(map(is_local, self.peer.addresses))  # otherwise another server could get the password
+        usable = [each for each in identity.addresses if _is_plain(each) and (is_near or not is_local(each))]
         return Peer(identity.cluster, self.peer.addresses, tuple(scheme + each for each in usable))
 
     async def ask(self, request: Request, answer: type[T]) -> T:
