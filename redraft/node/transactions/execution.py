@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import NoReturn
 
 from redraft.commands.command import Command, Kind, Reply
@@ -46,6 +47,7 @@ GUARANTEED_SEARCHES = 64
 SLOW_PROBES, SLOW_PROBING_NS = 8, 1_000_000_000
 """Beyond both of these, a unit may copy large keys (`key_copies`), and its time starts again."""
 TOO_MANY_PROBES = "ERR the script needs too many round trips to other nodes: do less per call, or use one hash tag"
+_IS_FENCED = attrgetter("is_fenced")
 
 ScriptRunner = Callable[[ShardCalls, Command, list[bytes], int], Reply]
 
@@ -100,7 +102,7 @@ class Execution:
         self._run_script = run_script
         self._coverage = coverage
         self._grants = coverage.grants
-        self._is_in_script = False
+        self._is_in_script = self._is_fenced = False
         self._open_shard = open_shard
         self.time_ms = time_ms
         self.seed = self._first_seed = seed
@@ -269,6 +271,8 @@ class Execution:
 
     def call(self, shard: int, database: int, argv: list[bytes], *, is_counted: bool = True) -> Reply:
         command = self.table.lookup_logged(argv)
+        if self._is_fenced and self._refuses_script(command):
+            return CommandError(READ_ONLY)
         if self._is_in_script and self._spanning is None and not command.internal:
             self._require(shard, keys_of([(command, argv, database)]))
         elif shard not in self._grants or self._is_in_script:
@@ -303,6 +307,8 @@ class Execution:
         try:
             if command.has_inner_calls:
                 return self._execute_script(command, argv, database)
+            if self._is_fenced and self._refuses_script(command):
+                return CommandError(READ_ONLY)
             shards = shards_of(self._slot_map, command, argv)
             if len(shards) > 1 or command.is_coordinated:
                 if self._is_in_script:
@@ -312,8 +318,13 @@ class Execution:
         except CommandError as error:
             return error.with_traceback(None)
 
+    def _refuses_script(self, command: Command) -> bool:
+        """Whether a fence answers a call with an error that its script may catch, since nothing of it is written."""
+        return self._is_in_script and self._spanning is None and not command.internal and is_fenced(command)
+
     def _execute_script(self, command: Command, argv: list[bytes], database: int) -> Reply:
         was_in_script, self._is_in_script = self._is_in_script, True
+        self._is_fenced = True in map(_IS_FENCED, self._grants.values())
         try:
             return self._run_script(self, command, argv, database)
         finally:

@@ -72,7 +72,7 @@ def test_every_route_refuses_writes(fleet):
     before, indexes = [*map(state_of, fleet.worlds.values())], log_indexes(fleet)
     assert str(say(fleet, queued, "EXEC")[-1]) == f"EXECABORT Transaction discarded because of: {READ_ONLY}"
     assert str(run(fleet, "MULTI", "INCR a", "EXEC")[-1]).startswith("EXECABORT")
-    for line in ("SET a 2", "ACL SETUSER u", "ACL DELUSER u", "ACL LOAD"):
+    for line in ("SET a 2", "MIGRATE 127.0.0.1 1 a 0 100", "ACL SETUSER u", "ACL DELUSER u", "ACL LOAD"):
         assert str(run(fleet, line, node=3)[0]) == READ_ONLY
     assert log_indexes(fleet) == indexes
     reads = (
@@ -168,3 +168,12 @@ def test_a_node_that_has_missed_the_promotion_accepts_writes_when_it_reconnects(
         fleet.link(gateway, member)
     fleet.pass_time(200)
     assert say(fleet, client, "INCR a") == [1]
+
+
+def test_a_script_catches_the_refusal_in_any_number_of_shards(fleet):
+    run(fleet, "MSET a 1 b 2")
+    assert not apply(fleet, role=Role.FENCED)
+    for write in ("'SET','b',3", "'INCR','a'", "'RENAME','a','b'", "'FLUSHALL'"):
+        script = f"return {{redis.call('GET','a'), redis.pcall({write}).err, redis.call('GET','b')}}"
+        for node, keys in ((1, "2 a b"), (2, "2 a b"), (1, "0")):
+            assert run(fleet, f'EVAL "{script}" {keys}', node=node) == [[b"1", READ_ONLY.encode(), b"2"]]

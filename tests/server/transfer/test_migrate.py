@@ -13,6 +13,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from redraft.errors import CommandError
 from redraft.node.sessions.migrate_request import WRITING, Migration
 from redraft.resp.client import ErrorReply
 from redraft.server.loop.reactor import Reactor
@@ -26,7 +27,13 @@ from support.processes import ReplyError
 def asked(client: world.Client, commands: Sequence[Words]) -> list[Any]:
     client.send(b"".join(map(hiredis.pack_command, commands)))
     client.world.settle()
-    return [ErrorReply(str(reply)) if isinstance(reply, ReplyError) else reply for reply in client.replies()]
+    return [*map(converted, client.replies())]
+
+
+def converted(reply: Any) -> Any:
+    if isinstance(reply, list):
+        return [*map(converted, reply)]
+    return ErrorReply(str(reply)) if isinstance(reply, ReplyError) else reply
 
 
 class Source(Client):
@@ -82,6 +89,18 @@ def test_writes_during_migrate_are_not_lost(write: str, breaks: bool) -> None:
     holder = other if breaks else target
     assert holder(f"DUMP {key}") == expected(f"DUMP {key}")
     assert holder(f"TTL {key}") == expected(f"TTL {key}")
+
+
+@pytest.mark.parametrize("knows_role", [False, True])
+def test_a_fence_during_migrate_fails_it_and_keeps_the_key(knows_role: bool) -> None:
+    other, target = (here := world.World()).connect(), world.World().connect()
+    other("SET text old")
+    if not knows_role:
+        vars(here.node.replication.status)["observe"] = lambda _: None
+    carrier, keys = Carrier(other, target, "REDRAFT STANDBY FENCE", breaks=False), [b"text"]
+    with pytest.raises(CommandError, match=r"^READONLY"):
+        trio.run(carrier._move, Source(here.connect()), Migration("host", 1, 0, 0, 100, keys), keys)
+    assert other("GET text") == b"old"
 
 
 def test_a_connection_is_reused_and_closed_when_idle() -> None:
