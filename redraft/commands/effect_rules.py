@@ -8,6 +8,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable
 from functools import partial
+from typing import NamedTuple
 
 import redraft.commands.all  # noqa: F401 - declares the commands in their order
 from redraft.commands import lists, parse, sorted_set_pops, stream_effects
@@ -17,12 +18,15 @@ from redraft.commands.context import Context
 from redraft.commands.effect_buffer import FIELD_TTLS, FULL_COPY, JSON, TRANSLATION, EffectBuffer, record_value
 from redraft.commands.hash_arguments import MAX_DEADLINE_MS, parse_access, parse_expire
 from redraft.commands.postponed_deadlines import IMPORTED
+from redraft.keyspace.bulk import estimated_bytes
+from redraft.keyspace.replication import Needs
 from redraft.values.expiring_hash import ExpiringHash
 from redraft.values.hash import Hash
 from redraft.values.hash_view import HashView
 
 Rewrite = Callable[[Context, list[bytes], Reply], None]
 """Records a call that has succeeded. If the command has keys, it is called only after a change of the database."""
+SMALL_DOCUMENT_BYTES = 64 << 10
 _UNITS_MS = {b"EX": 1000, b"ex": 1000, b"PX": 1, b"px": 1}
 
 
@@ -44,9 +48,13 @@ def _buffer(context: Context) -> EffectBuffer:
     return context.effects
 
 
-def _named(name: bytes, context: Context, argv: list[bytes], reply: Reply) -> None:
-    is_verbatim = argv[0] == name
-    _buffer(context).select(context.database, is_verbatim).append(argv if is_verbatim else [name, *argv[1:]])
+class Named(NamedTuple):
+    """A `Rewrite` that only replaces the name. A call that has this one is verbatim."""
+
+    name: bytes
+
+    def __call__(self, context: Context, argv: list[bytes], reply: Reply) -> None:
+        context.add_effect(self.name, *argv[1:])
 
 
 def _newer(context: Context, argv: list[bytes], reply: Reply) -> None:
@@ -191,6 +199,16 @@ def _json(context: Context, argv: list[bytes], reply: Reply) -> None:
     context.add_effect(*argv, needs=JSON)
 
 
+def _redis_json(context: Context, argv: list[bytes], reply: Reply) -> None:
+    """Valkey's module lacks these commands, so a small document is sent whole."""
+    if (key := argv[1]) not in context.db:
+        context.add_effect(b"DEL", key)
+    elif estimated_bytes(context.db, key) > SMALL_DOCUMENT_BYTES:
+        context.add_effect(*argv, needs=JSON | Needs.REDIS_JSON.value)
+    else:
+        record_value(_buffer(context), context.database, key, context.db.record(key), b"0", b"d" + argv[0].lower())
+
+
 def _json_mset(context: Context, argv: list[bytes], reply: Reply) -> None:
     for at in range(1, len(argv), 3):
         context.add_effect(b"JSON.SET", *argv[at : at + 3], needs=JSON)
@@ -250,9 +268,9 @@ _RULES: dict[str, Rule | Rewrite] = {
     "set": _set,
     "setnx setex psetex getset getdel delex delifeq incrbyfloat increx": _string,
     "msetex": _msetex,
-    "mset msetnx": partial(_named, b"MSET"),
-    "del unlink": partial(_named, b"DEL"),
-    "rename renamenx": partial(_named, b"RENAME"),
+    "mset msetnx": Named(b"MSET"),
+    "del unlink": Named(b"DEL"),
+    "rename renamenx": Named(b"RENAME"),
     "expire pexpire expireat pexpireat getex": _deadline,
     "blpop": partial(_pop, b"LPOP"),
     "brpop": partial(_pop, b"RPOP"),
@@ -272,11 +290,12 @@ _RULES: dict[str, Rule | Rewrite] = {
     "hgetex hgetdel hpersist": _hgetex,
     "hsetex": _hsetex,
     "hincrbyfloat": _hincrbyfloat,
-    "xgroup|destroy xgroup|delconsumer": partial(_named, b"XGROUP"),
+    "xgroup|destroy xgroup|delconsumer": Named(b"XGROUP"),
     "xcfgset": lambda context, argv, reply: stream_effects.record_settings(context, argv[1]),
     "xidmprecord redraft|receipt": _newer,
-    "json.set json.merge json.numincrby json.nummultby json.numpowby json.toggle json.strappend json.clear": _json,
+    "json.set json.numincrby json.nummultby json.toggle json.strappend json.clear": _json,
     "json.arrappend json.arrinsert json.arrpop json.arrtrim": _json,
+    "json.merge json.numpowby": _redis_json,
     "json.mset": _json_mset,
     "json.del json.forget": _json_del,
     "flushdb": _flushdb,

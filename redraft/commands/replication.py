@@ -75,8 +75,8 @@ def _receipts_left(keyspace: Keyspace) -> Iterator[tuple[Database, bytes]]:
     database = keyspace.idempotency_records if is_dropping else keyspace.databases.get(2 * state.staging)
     if state.receipts and database:
         for first, last in ((0, SLOT_COUNT - 1),) if ownership is None else ownership.slots:
-            for _, keys in database.keys_between(first << CRC_BITS, last + 1 << CRC_BITS):
-                yield from ((database, key) for key in keys)
+            for batch in database.keys_between(first << CRC_BITS, last + 1 << CRC_BITS):
+                yield from ((database, key) for _, key in sorted(zip(*batch, strict=True)))
 
 
 def _replace_some_receipts(keyspace: Keyspace) -> None:

@@ -126,6 +126,8 @@ class Needs(enum.IntFlag):
     JSON = 4
     FULL_COPY = 8
     """No commands express them."""
+    REDIS_JSON = 16
+    """A command that only Redis's JSON module has."""
 
 
 class Effects(msgspec.Struct, frozen=True, array_like=True, gc=False):

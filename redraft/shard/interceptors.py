@@ -7,12 +7,14 @@ from collections.abc import Generator, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from operator import attrgetter
+from typing import cast
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Handler, Kind, Reply, RunHandler
 from redraft.commands.context import Context
 from redraft.commands.effect_buffer import FULL_COPY, Call, EffectBuffer, record_value
-from redraft.commands.effect_rules import RULES, Rewrite, Rule
+from redraft.commands.effect_rules import RULES, Named, Rewrite, Rule
+from redraft.commands.joined import Joined
 from redraft.commands.replication import is_fenced
 from redraft.errors import CommandError
 from redraft.keyspace.bulk import estimated_bytes
@@ -118,6 +120,8 @@ class EffectRecorder(Interceptor):
         context.effects = self._buffer
         self.entries: list[bytes] = []
         """The data of those that were applied since the last `take`."""
+        self._joinable: list[tuple[Joined, list[Call], slice]] = []
+        """The runs to coalesce if they have to be encoded."""
         self._frozen: list[_Frozen] = []
         self.unfinished: Generator[None, None, None] | None = None
         """The steps that fill in the pieces of the last effects. The caller of `take` resets it."""
@@ -148,14 +152,21 @@ class EffectRecorder(Interceptor):
         library = pack_calls(buffer.library) if buffer.library else b""
         if buffer.is_verbatim and len(buffer.calls) == buffer.verbatim_length and len(entries) == 1:
             pieces = [_FIRST_DATABASE + encoded_commands(entries[0])]
-        elif self._frozen:
-            pieces = [b""] * len(buffer.pieces)
-            self.unfinished, self._frozen = _fill_in(pieces, buffer.pieces, self._frozen), []
         else:
-            pieces = [*map(pack_calls, buffer.pieces)]
-        effects = Effects(pieces, library, buffer.needs)
+            pieces = self._encode(buffer.pieces)
+        effects, self._joinable = Effects(pieces, library, buffer.needs), []
         buffer.clear()
         return effects
+
+    def _encode(self, pieces: list[list[Call]]) -> list[bytes]:
+        for joined, calls, run in reversed(self._joinable):
+            if call := joined.maybe_call(cast("list[list[bytes]]", calls[run])):
+                calls[run] = [call]
+        if not self._frozen:
+            return [*map(pack_calls, pieces)]
+        encoded = [b""] * len(pieces)
+        self.unfinished, self._frozen = _fill_in(encoded, pieces, self._frozen), []
+        return encoded
 
     def wrap(self, command: Command, handler: Handler, run: RunHandler | None) -> tuple[Handler, RunHandler | None]:
         rule = RULES.get(command.name, Rule.FINAL_STATE)
@@ -168,6 +179,7 @@ class EffectRecorder(Interceptor):
 
     def _recording(self, command: Command, handler: Handler, rewrite: Rewrite | None) -> Handler:
         buffer, is_keyless, blind_argc = self._buffer, not command.has_keys, command.blind_argc
+        verbatim_name = rewrite.name if isinstance(rewrite, Named) else None
 
         def execute(context: Context, argv: list[bytes]) -> Reply:
             changes = context.db.changes
@@ -178,7 +190,7 @@ class EffectRecorder(Interceptor):
                     buffer.needs |= FULL_COPY
                 raise
             if context.db.changes != changes or is_keyless:
-                if rewrite is None or len(argv) == blind_argc:
+                if rewrite is None or argv[0] == verbatim_name or len(argv) == blind_argc:
                     if buffer.database != context.database:
                         buffer.select(context.database, True)
                     buffer.calls.append(argv)
@@ -193,9 +205,10 @@ class EffectRecorder(Interceptor):
 
     def _run(self, command: Command, run: RunHandler, context: Context, argvs: list[list[bytes]]) -> list[Reply] | None:
         if (replies := run(context, argvs)) is not None:
-            call = command.joined and command.joined.maybe_call(argvs)
-            self._buffer.select(context.database, True).extend([call] if call else argvs)
-            self._buffer.verbatim_length -= len(argvs) - 1 if call else 0
+            calls = self._buffer.select(context.database, True)
+            if command.joined:
+                self._joinable.append((command.joined, calls, slice(len(calls), len(calls) + len(argvs))))
+            calls += argvs
         return replies
 
     def _observed(self, rule: Rule, handler: Handler, context: Context, argv: list[bytes]) -> Reply:

@@ -242,3 +242,14 @@ def test_recording_outlasts_a_connection_only_if_that_could_resume(request_line,
     cluster.fleet.kill(2)
     cluster.pass_time(2000)
     assert {each.shards[0].shard.executor.recorder is not None for each in cluster.nodes()} == {follows}
+
+
+@pytest.mark.parametrize("write", ["JSON.MERGE k $.n 3", "JSON.NUMPOWBY k $.n 2"])
+def test_valkey_gets_no_json_command_that_its_module_lacks(write):
+    cluster = Cluster(repl_json="yes")
+    redis, valkey = Follower(cluster, REDIS_8), Follower(cluster, f"{REDIS_7} version 9.1.0")
+    cluster(("JSON.SET", "k", "$", '{"n":2}'), write)
+    assert valkey.written() == ["k", "k"]
+    cluster(("JSON.SET", "k", "$.s", f'"{"x" * 70_000}"'), write)
+    assert (redis.written(), valkey.client.closed) == (["k"] * 4, True)
+    assert Follower(cluster, f"{REDIS_7} version 9.1.0", valkey).names() == ["k"]

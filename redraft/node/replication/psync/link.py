@@ -221,6 +221,8 @@ class Link:
             if not self.fits(history):
                 raise CommandError("ERR databases or repl-format has changed, so it needs a full copy")
             self.require(needed := requirements_of(batch.needs))
+            if batch.needs & Needs.REDIS_JSON.value and self.handshake.valkey_major:
+                raise CommandError("ERR Valkey lacks JSON.MERGE and JSON.NUMPOWBY, so it needs a full copy")
         except CommandError:
             self._histories.forget(history)
             raise

@@ -20,7 +20,7 @@ from redraft.node.replication.register import Register
 from redraft.node.replication.standby.link import Link
 from redraft.node.replication.status import Progress
 from redraft.node.replication.stream.messages import Changes, Chunks, Copy, Describe, Description, Identity, Read
-from redraft.node.replication.stream.records import GONE
+from redraft.node.replication.stream.records import GONE, Batch
 from redraft.node.replication.users import UserCopier, UserList
 from redraft.shard.source_effects import adds_data
 
@@ -29,6 +29,8 @@ log = logging.getLogger("redraft.replication")
 IDLE_COMMIT_MS = 1000
 """How often a position is stored without any effects."""
 OUTCOME_POLL_MS = 20
+COMMIT_BYTES = 512 << 10
+"""Waiting batches share a transaction of up to this size, since each costs a round of locks and fsyncs."""
 _SHORTAGES = {
     OUT_OF_MEMORY: "its maxmemory is raised",
     NODE_FULL: "its nodes have more memory",
@@ -44,6 +46,16 @@ def require_compatible(
         raise CommandError(f"ERR {other} has {source.databases} databases: raise `databases` at {own}")
     if source.level > node.table.level:
         raise CommandError(f"ERR {other} has feature level {source.level}: upgrade {own}")
+
+
+def _joined(batches: list[Batch]) -> list[Batch]:
+    found = batches[:1]
+    for each in batches[1:]:
+        if len((last := found[-1]).commands) + len(each.commands) > COMMIT_BYTES:
+            found.append(each)
+        else:
+            found[-1] = Batch(last.commands + each.commands, last.needs | each.needs, each.position)
+    return found
 
 
 class Following:
@@ -157,7 +169,7 @@ class Following:
         await self._on_identity(changes.identity)
         progress = self._progress
         progress.lag_bytes = changes.lag_bytes + sum([len(each.commands) for each in changes.batches])
-        for batch in changes.batches:
+        for batch in changes.batches if progress.is_full else _joined(changes.batches):
             is_due = self._node.monotonic_ms() >= self._written_ms + IDLE_COMMIT_MS
             if batch.commands or is_due or batch.position.fence not in (0, self._examined_fence):
                 await self._write(batch.commands, position=batch.position)

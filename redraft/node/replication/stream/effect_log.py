@@ -255,6 +255,9 @@ class EffectLog:
             if (records := segment.records) is None and (records := await self._maybe_load(segment)) is None:
                 continue
             first = end = 0 if page.end == segment.after else bisect_right(records, page.end.log_index, key=_INDEX)
+            if segment.size_bytes <= max_bytes:  # an estimate saves a call per record
+                end = len(records)
+                max_bytes -= (segment.size_bytes - FILE_BYTES) * (end - first) // (end or 1)
             while end < len(records) and max_bytes > 0:
                 max_bytes, end = max_bytes - records[end].size_bytes(), end + 1
             page.records += records[first:end]

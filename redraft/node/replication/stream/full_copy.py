@@ -169,7 +169,7 @@ class FullCopy:
         self._task = Task(node, self._produce())
 
     async def read(self) -> Chunks:
-        """Up to about 2 MB, in chunks of about 128 kB. Returns within about a second. Raises CommandError."""
+        """Up to about `ROUND_BYTES`, in chunks of about 128 kB. Returns within about a second. Raises CommandError."""
         if not self._task.is_done:
             await is_done_within(self._node, READ_MS, self._filled)
         chunks, self._chunks, self._filled = self._chunks, [], Future()

@@ -14,6 +14,8 @@ those that were acknowledged before it began, unless the leaders' clocks differ 
 from __future__ import annotations
 
 from collections import deque
+from heapq import heappop, heapreplace
+from math import inf
 
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT
@@ -86,10 +88,10 @@ class Merge:
             self.feeds[shard] = Feed(shard, NEW_SHARD)
         return self.feeds[shard]
 
-    def take(self, max_bytes: int = BATCH_BYTES) -> tuple[Batch, bool]:
+    def take(self, *, is_stepwise: bool = False) -> tuple[Batch, bool]:
         """The next effects, possibly none, and whether more are ready. Raises CommandError with `GONE`."""
         commands, needs, size = list[bytes](), 0, 0
-        first_us = last_us = 0
+        first_us, last_us, max_bytes = 0, 0, 1 if is_stepwise else BATCH_BYTES
         self.overflowing.clear()
         while size < max_bytes and (feed := self._maybe_next()) is not None:
             record = feed.records[0][0]
@@ -108,8 +110,37 @@ class Merge:
             self._ahead.discard((feed.shard, feed.pop().log_index))
             if record.seals or record.takes:
                 self._sealed = self._sealed.difference(record.takes).union(record.seals)
+            if joined and not record.step and (plain := self._pop_plain(max_bytes - size, commands)):
+                size, last_us = size + plain[0], plain[1]
         times_ms = (first_us // 1000, last_us // 1000) if commands else ()
         return Batch(b"".join(commands), needs, self._position(), times_ms), size >= max_bytes
+
+    def _pop_plain(self, max_bytes: int, commands: list[bytes]) -> tuple[int, int] | None:
+        """Append the next records while they only change keys of one shard, and so are ordered by time alone. Returns
+        their size and last time. Unlike `_maybe_next`, this does not visit all feeds for each."""
+        feeds, size, last_us = self.feeds.values(), 0, 0
+        heap = sorted([(_first_us(each), at, each) for at, each in enumerate(feeds) if each.records])
+        empty = [each for each in feeds if not (each.records or each.is_dormant)]
+        known_round = min([each.confirmed_round for each in empty], default=inf)
+        known_us = min([each.confirmed_us for each in empty], default=inf)
+        popped: dict[Feed, Record] = {}
+        while heap and size < max_bytes:
+            time_us, at, feed = heap[0]
+            record, round_number = feed.records[0]
+            if (piece := record.maybe_plain()) is None or (known_round <= round_number and known_us < time_us):
+                break
+            del feed.records[0]
+            commands.append(piece)
+            feed.size_bytes -= (record_bytes := RECORD_BYTES + len(piece))
+            popped[feed], size, last_us = record, size + record_bytes, time_us
+            if feed.records:
+                heapreplace(heap, (feed.records[0][0].time_us, at, feed))
+            else:
+                heappop(heap)
+                known_round, known_us = min(known_round, feed.confirmed_round), min(known_us, feed.confirmed_us)
+        for feed, record in popped.items():
+            feed.passed = record.end
+        return (size, last_us) if size else None
 
     def is_drained(self, round_number: int) -> bool:
         """Whether it has passed on all that was acknowledged before a round."""

@@ -15,11 +15,11 @@ from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.replication.coroutines import Future, sleep
 from redraft.node.replication.status import Status
-from redraft.node.replication.stream.merge import BATCH_BYTES, Feed, Merge
+from redraft.node.replication.stream.merge import Feed, Merge
 from redraft.node.replication.stream.records import GONE, Batch, Page
 from redraft.node.transport.queries import QueryKind
 
-ROUND_BYTES, MIN_PAGE_BYTES = 2 << 20, 64 << 10
+ROUND_BYTES, MIN_PAGE_BYTES = 4 << 20, 64 << 10
 BUSY_POLL_MS, IDLE_POLL_MS = 50, 200
 FETCH_TIMEOUT_MS = 3000
 ANNOUNCE_MS = 5000
@@ -66,14 +66,14 @@ class Reader:
         """About the size of the known effects after `position`."""
         return sum([each.size_bytes + each.remaining_bytes for each in self._merge.feeds.values()])
 
-    async def read(self, max_bytes: int = BATCH_BYTES) -> Batch:
+    async def read(self, *, is_stepwise: bool = False) -> Batch:
         """The next batch, which is empty if one round of fetching finds nothing to pass on. Raises CommandError with
         `GONE`."""
         node = self._node
         await sleep(node, 0 if self.has_more else max(0, self._next_round_ms - node.monotonic_ms()))
         if not self.has_more:
             await self._fetch()
-        batch, self.has_more = self._merge.take(max_bytes)
+        batch, self.has_more = self._merge.take(is_stepwise=is_stepwise)
         if self._upstream_ms is not None:
             is_drained = self._merge.is_drained(self._round)
             complete_ms = max(self.position.complete_ms, self._upstream_ms if is_drained else 0)

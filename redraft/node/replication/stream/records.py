@@ -46,6 +46,12 @@ class Record(msgspec.Struct, array_like=True, gc=False, omit_defaults=True):
         """The point after it."""
         return Point(self.last_epoch, WITHOUT_SLOTS) if self.last_epoch else Point(self.log_index, self.term)
 
+    def maybe_plain(self) -> bytes | None:
+        """Its commands, if a follower and the merge need to know nothing else."""
+        if (effects := self.effects) is None or self.step or self.seals or self.takes or self.fence is not None:
+            return None
+        return None if effects.needs or effects.library or len(effects.pieces) > 1 else effects.pieces[0]
+
     def size_bytes(self) -> int:
         """About its encoded size."""
         effects = self.effects

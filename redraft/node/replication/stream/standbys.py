@@ -9,7 +9,6 @@ from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.replication.register import Register
 from redraft.node.replication.stream.full_copy import FullCopies, FullCopy
-from redraft.node.replication.stream.merge import BATCH_BYTES
 from redraft.node.replication.stream.messages import (
     Changes,
     Chunks,
@@ -82,7 +81,7 @@ class Standbys:
             reader = await self._source.open(request.position)
         standby.reader, batches = None, list[Batch]()
         while len(batches) < MAX_BATCHES and sum([len(each.commands) for each in batches]) < ROUND_BYTES:
-            batches.append(await reader.read(1 if request.is_stepwise else BATCH_BYTES))
+            batches.append(await reader.read(is_stepwise=request.is_stepwise))
             if not reader.has_more:
                 break
         index = self._node.config.users.index

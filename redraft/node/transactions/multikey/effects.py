@@ -56,11 +56,11 @@ def maybe_divide(calls: Calls, owners: Sequence[int], shards: Iterable[int]) -> 
         if (name := argv[0]) not in _IRREGULAR:
             parts[owners[next(slots)]].append(argv)
         elif step := _KEY_STEPS.get(name):
-            shares: dict[int, list[bytes]] = {}
-            for at, slot in zip(range(1, len(argv), step), slots_of(argv[1::step]), strict=True):
-                if (shard := owners[slot]) not in shares:
-                    parts[shard].append(shares.setdefault(shard, [name]))
-                shares[shard] += argv[at : at + step]
+            for slot, words in zip(slots_of(argv[1::step]), zip(*[iter(argv[1:])] * step, strict=True), strict=True):
+                if (part := parts[owners[slot]]) and part[-1][0] == name:  # fewer calls apply faster
+                    part[-1] += words
+                else:
+                    part.append([name, *words])
         elif _spans_shards(argv, owners):
             return None
         elif (key := _maybe_key(argv)) is not None:
