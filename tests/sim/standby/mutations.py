@@ -8,7 +8,7 @@ MERGE, FOLLOWING = "node/replication/stream/merge.py", "node/replication/standby
 
 
 def _bug(name: str, description: str, change: tuple[str, str, str], aim: str, *, shards: int = 1) -> Mutation:
-    profiles = f"light standby one-node busy-accounts {aim}"
+    profiles = f"light standby one-node real-polls busy-accounts {aim}"
     return Mutation(name, description, (change,), only="link switchover_step", shards=shards, profiles=profiles)
 
 

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import logging
 import time
+import warnings
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from logging.handlers import BufferingHandler
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 from redraft.keyspace.replication import ReplicationState, Role
+from redraft.node.replication.standby import driver, following
+from redraft.node.replication.stream import reader
 from sim.backup_cuts import check_restores
 from sim.cache_budgets import CacheBudgets
 from sim.events import MS, SECOND
@@ -47,6 +51,9 @@ FAULTS_OF_ANY_ROLE = (CacheBudgets, ColdRecordChaos, ImageChaos, LaggingReplicas
 SECOND_NODE_COUNTS = (1, 1, 2, 3, 3)
 RETAINED_BYTES = (20_000, 60_000, 1 << 28)
 STEP_FAULT_SHARE = 0.2
+INTERVALS = ((reader, "BUSY_POLL_MS"), (reader, "IDLE_POLL_MS"), (driver, "REPORT_MS"), (following, "IDLE_COMMIT_MS"))
+INTERVAL_FACTORS = (1, 4, 4, 4)
+"""Most runs poll less often than a server, since that takes much of their CPU time."""
 
 
 def _without_workloads(seed: int, **options: Any) -> Run:
@@ -182,12 +189,16 @@ def run_pair(
     seed: int, virtual_seconds: float, *, trace: Trace | None = None, thorough: bool = False, shards: int, copies: int
 ) -> Outcome:
     """Like `sim.run.run`. The faults and migrations are those of both clusters, and the sizes those of the first."""
+    warnings.filterwarnings("ignore", "coroutine .* was never awaited")  # when a killed node is collected, even later
     began, shards, copies = (
         time.process_time(),
         shards or draw_shards(seed),
         draw_copies(seed) if copies < 0 else copies,
     )
-    with quiet_process(), search_sizes(seed):
+    with quiet_process(), search_sizes(seed), ExitStack() as patches:
+        factor = parameter("poll_interval_factor", Random(f"{seed}/polls").choice(INTERVAL_FACTORS))
+        for module, name in INTERVALS:
+            patches.enter_context(patch.object(module, name, factor * getattr(module, name)))
         pair = PairRun(seed, trace=trace, thorough=thorough, shards=shards, copies=copies)
         west, east = pair.regions
         if violation := violation_of(west.cluster, lambda: pair.go(int(virtual_seconds * SECOND))):
