@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple
 
 import redraft.commands.all  # noqa: F401 - declares the commands in their order
 from redraft.commands import lists, parse, sorted_set_pops, stream_effects
@@ -48,7 +48,8 @@ def _buffer(context: Context) -> EffectBuffer:
     return context.effects
 
 
-class Named(NamedTuple):
+@dataclass(frozen=True)
+class Named:
     """A `Rewrite` that only replaces the name. A call that has this one is verbatim."""
 
     name: bytes

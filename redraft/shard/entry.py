@@ -166,9 +166,9 @@ def commands(data: bytes) -> Iterator[LoggedCommand]:
             yield LoggedCommand(database, argv)
 
 
-def encoded_commands(data: bytes) -> bytes:
+def encoded_commands(data: bytes) -> memoryview:
     """An entry's commands as RESP, which start in database 0."""
-    return data[HEADER_BYTES : _commands_end(data)]
+    return memoryview(data)[HEADER_BYTES : _commands_end(data)]
 
 
 def runs(data: bytes) -> list[LoggedRun]:

@@ -21,6 +21,7 @@ WRITES = """SET @s v EX 1000 | INCRBYFLOAT @f 0.1 | SETBIT @b 99 1 | RPUSH @l a 
     | SADD @t a b c d e | SPOP @t 2 | SUNIONSTORE @u @t | ZADD @z 1 a 2 b | ZPOPMIN @z | HSET @h a 1 b 2 | EXPIRE @h 900
     | XADD @x * a 1 | XADD @x * a 2 | XGROUP CREATE @x g 0 | XREADGROUP GROUP g c COUNT 1 STREAMS @x > | COPY @x @y
     | PFADD @p a b | GEOADD @g 13 52 a | RENAME @s @r | SET @gone v PX 1 | SET @moved v | MOVE @moved 3"""
+LARGE_RESULTS = "COPY @many {@many}c DB 3 | ZUNIONSTORE {@many}z 1 @many | SORT @many ALPHA STORE {@many}l"
 FIELD_TTLS = " | HEXPIRE @h 500 FIELDS 1 a | HSETEX @e EX 500 FIELDS 2 a 1 b 2 | COPY @e @c | COPY @e @d"
 READS = {
     b"string": ["GET @"],
@@ -49,6 +50,8 @@ def redis(tmp_path):
 def write(source, prefix, lines):
     replies = [source(*each.split()) for each in lines.replace("@", prefix).split("|")]
     replies.append(source("RPUSH", prefix + "large", *[b"%0100d" % each for each in range(12_000)]))
+    replies.append(source("SADD", prefix + "many", *[b"%01000d" % each for each in range(1200)]))
+    replies += [source(*each.split()) for each in LARGE_RESULTS.replace("@", prefix).split("|")]
     replies.append(
         source("FUNCTION", "LOAD", f"#!lua name={prefix}\nredis.register_function('{prefix}', function() end)")
     )
