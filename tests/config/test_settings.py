@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from redraft.config.list_types import OutputLimit
-from redraft.config.options import FOR_CONFIG, OPTIONS
+from redraft.config.options import FOR_CONFIG, HIDDEN_ALIASES, OPTIONS
 from redraft.config.scalar_types import OptionError
 from redraft.config.settings import Settings
 from redraft.errors import CommandError, UserError
@@ -218,7 +218,7 @@ def test_get_returns_a_hidden_option_only_by_exact_name() -> None:
     target = Settings()
     assert target.get([b"key-load-delay"]) == [("key-load-delay", "0")]
     assert target.get([b"key-load-dela*"]) == []
-    assert len(target.get([b"*"])) == sum(not option.hidden for option in FOR_CONFIG.values())
+    assert len(target.get([b"*"])) == sum(not option.hidden for option in FOR_CONFIG.values()) - len(HIDDEN_ALIASES)
 
 
 # CONFIG SET.
