@@ -364,7 +364,7 @@ class Index:
         while self.reindexed < goal and self.stale and not self.lacks_memory:
             share = min(self._follow(), 10 * STEP_WORK)
             while share > 0 and self.needs_maintenance:
-                share -= self._maintain() * 0.5 ** max(0, len(self._unsealed) - 2)
+                share -= self._maintain() / (1 << min(60, max(0, len(self._unsealed) - 2)))
 
     def _maintain(self) -> float:
         if self.old_values.released:
