@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 from redraft.keyspace.replication import ReplicationState, Role
 from redraft.node.replication.standby import driver, following
-from redraft.node.replication.stream import reader
+from redraft.node.replication.stream import effect_log, merge, reader
 from sim.backup_cuts import check_restores
 from sim.cache_budgets import CacheBudgets
 from sim.events import MS, SECOND
@@ -54,6 +54,8 @@ STEP_FAULT_SHARE = 0.2
 INTERVALS = ((reader, "BUSY_POLL_MS"), (reader, "IDLE_POLL_MS"), (driver, "REPORT_MS"), (following, "IDLE_COMMIT_MS"))
 INTERVAL_FACTORS = (1, 4, 4, 4)
 """Most runs poll less often than a server, since that takes much of their CPU time."""
+SIZES = ((merge, ("BATCH_BYTES",)), (reader, ("ROUND_BYTES", "MIN_PAGE_BYTES")), (effect_log, ("CACHED_BYTES",)))
+"""Each group is tiny in half of the runs: batches then end after any record, feeds fill up, and files are read."""
 
 
 def _without_workloads(seed: int, **options: Any) -> Run:
@@ -169,6 +171,20 @@ class PairRun:
 
 
 @contextmanager
+def _stream_constants(seed: int) -> Iterator[None]:
+    random = Random(f"{seed}/polls")
+    factor = parameter("poll_interval_factor", random.choice(INTERVAL_FACTORS))
+    with ExitStack() as patches:
+        for module, name in INTERVALS:
+            patches.enter_context(patch.object(module, name, factor * getattr(module, name)))
+        for module, names in SIZES:
+            size_bytes = random.choice((0, 0, 1, 500))
+            for name in names if size_bytes else ():
+                patches.enter_context(patch.object(module, name, size_bytes))
+        yield
+
+
+@contextmanager
 def _forbidding_internal_errors() -> Iterator[None]:
     """Raise the first exception that a replication task has logged, since the task is just retried."""
     logger, handler = logging.getLogger("redraft.replication"), BufferingHandler(1 << 30)
@@ -195,10 +211,7 @@ def run_pair(
         shards or draw_shards(seed),
         draw_copies(seed) if copies < 0 else copies,
     )
-    with quiet_process(), search_sizes(seed), ExitStack() as patches:
-        factor = parameter("poll_interval_factor", Random(f"{seed}/polls").choice(INTERVAL_FACTORS))
-        for module, name in INTERVALS:
-            patches.enter_context(patch.object(module, name, factor * getattr(module, name)))
+    with quiet_process(), search_sizes(seed), _stream_constants(seed):
         pair = PairRun(seed, trace=trace, thorough=thorough, shards=shards, copies=copies)
         west, east = pair.regions
         if violation := violation_of(west.cluster, lambda: pair.go(int(virtual_seconds * SECOND))):
