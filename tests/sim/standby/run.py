@@ -110,12 +110,12 @@ class PairRun:
         if region.writable and region.other.writable and not self._operator.allows_two_primaries:
             raise InvariantError("both clusters accept writes")
         new = region.state
+        if old.staging and new.position not in (None, old.position) and (old.needs_copy or not old.position):
+            self.counts["repeated copies" if old.position else "first copies"] += 1
         if (new.role, new.accepted, new.staging) == (old.role, old.accepted, old.staging):
             return
         region.cluster.note_event(None, f"{region.name} has {new}")
         self.counts["lifted fences"] += bool(old.active_fence) and new.role is Role.PRIMARY
-        if old.staging and new.position != old.position:
-            self.counts["repeated copies" if old.position else "first copies"] += 1
         if new.staging != old.staging:
             self._workload.read_soon(region, 2)
         elif self._random.random() < 0.3:
