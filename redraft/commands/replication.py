@@ -16,6 +16,7 @@ from redraft.commands.scopes import ALL_DATABASES, Footprint
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT
+from redraft.keyspace.bulk import estimated_bytes
 from redraft.keyspace.database import Database
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.ownership import has_slots
@@ -29,6 +30,10 @@ ANY_VERSION = -1
 OUTDATED = "TRYAGAIN the replication state has changed meanwhile"
 DIVERGED = "ERR a write of the source failed at the standby: "
 """The state and the other effects have been applied."""
+MAX_VALUE_BYTES = 256 << 20
+"""A larger result is left to a full copy, which sends it in portions."""
+TOO_MUCH_TO_MOVE = "ERR a write of the source moves too much data between the standby's shards"
+"""Nothing has been applied."""
 READ_STATE = [b"REDRAFT", b"REPLICATION-STATE"]
 INSTALL = b"*2\r\n$7\r\nREDRAFT\r\n$7\r\nINSTALL\r\n"
 """The effect that replaces all keys by the staged copy, and drops the functions and indexes."""
@@ -98,7 +103,10 @@ decode_records = msgspec.msgpack.Decoder(list[tuple[int, bytes, bytes]]).decode
 def read_records(context: Context, argv: list[bytes]) -> bytes:
     hidden, databases = context.keyspace.hidden(), context.keyspace.visible_databases().items()
     keys = [key for key in argv[2:] if key_slot(key) not in hidden]
-    return encode([(number, key, each.record(key)) for number, each in databases for key in keys if key in each])
+    found = [(number, each, key) for number, each in databases for key in keys if key in each]
+    if sum([estimated_bytes(each, key) for _, each, key in found]) > MAX_VALUE_BYTES:
+        raise CommandError(TOO_MUCH_TO_MOVE)
+    return encode([(number, key, each.record(key)) for number, each, key in found])
 
 
 def is_fenced(command: Command) -> bool:

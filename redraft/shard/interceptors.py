@@ -15,7 +15,7 @@ from redraft.commands.context import Context
 from redraft.commands.effect_buffer import FULL_COPY, Call, EffectBuffer, record_value
 from redraft.commands.effect_rules import RULES, Named, Rewrite, Rule
 from redraft.commands.joined import Joined
-from redraft.commands.replication import is_fenced
+from redraft.commands.replication import MAX_VALUE_BYTES, is_fenced
 from redraft.errors import CommandError
 from redraft.keyspace.bulk import estimated_bytes
 from redraft.keyspace.cold.marker import Cold
@@ -33,8 +33,6 @@ from redraft.values.pages.paged import Paged
 
 log = logging.getLogger("redraft.shard")
 
-MAX_VALUE_BYTES = 256 << 20
-"""A larger result is left to a full copy, which sends it in portions."""
 LARGE_VALUE_BYTES = 1 << 20
 """A result that takes more memory is not encoded while its entry is applied."""
 FEW_WORDS, MAX_CACHED_LENGTH = 24, 2048

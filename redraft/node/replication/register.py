@@ -15,7 +15,6 @@ from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.commands.replication import (
     ANY_VERSION,
-    DIVERGED,
     OUTDATED,
     READ_RECORDS,
     READ_STATE,
@@ -44,7 +43,7 @@ from redraft.node.transactions.multikey.effects import maybe_divide, renamed_key
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.service import TransactionService
 from redraft.node.transport.queries import QueryKind
-from redraft.shard.interceptors import MAX_VALUE_BYTES, pack_calls
+from redraft.shard.interceptors import pack_calls
 from redraft.shard.source_effects import adds_data, unpack_calls
 
 MAX_ATTEMPTS, GIVE_WAY_MS = 30, 200
@@ -181,8 +180,6 @@ class Register:
             return effects
         cut = await self._cut([*READ_RECORDS, *sorted(keys)])
         records = [record for reply in cut.replies for record in decode_records(_payload(reply))]
-        if sum([len(each[2]) for each in records]) > MAX_VALUE_BYTES:
-            raise CommandError(f"{DIVERGED}a value is too large to move between shards")
         self._scratch.begin(cut.time_ms, 0, node.table.entry_level)
         return pack_calls(without_renames(calls, owners, records, node.table, self._scratch))
 

@@ -6,12 +6,16 @@ from unittest import mock
 
 import pytest
 
+from redraft.commands import replication
 from redraft.commands.dump_contents import content_of
+from redraft.commands.replication import INSTALL
 from redraft.commands.store_record import store_call
 from redraft.keyspace.database import Database
 from redraft.keyspace.replication import Role
+from redraft.node.replication import register
 from redraft.node.replication.coroutines import sleep
 from redraft.node.replication.stream import effect_log
+from redraft.node.transactions.multikey import effects as division
 from redraft.rdb import payload
 from redraft.rdb.formats import REDIS_8_8
 from redraft.shard import encoding_steps, interceptors
@@ -85,3 +89,40 @@ def test_a_rename_between_a_standbys_shards_decodes_it_only_at_its_destination()
     with mock.patch.object(codec, "decode", wraps=codec.decode) as decode:
         assert not apply(world, f"RENAME {A} {B}")
     assert (decode.call_count, world.connect()(f"SMEMBERS {B}")) == (1, [b"x"])
+
+
+@pytest.fixture
+def limited(monkeypatch):
+    """A standby with more shards than its source, a limit of 100 kB, and the effects of each of its transactions."""
+    for module in (interceptors, replication, division):
+        monkeypatch.setattr(module, "MAX_VALUE_BYTES", 100_000)
+    monkeypatch.setattr(interceptors, "LARGE_VALUE_BYTES", 1000)
+    regions = Regions(west="one shard", east="one node")
+    regions.call("west", ("SET", A, "x" * 150_000), *[("SET", f"{{{A}}}{each}", "x" * 30_000) for each in range(12)])
+    regions.follow("east", "west")
+    with mock.patch.object(register, "_Apply", wraps=register._Apply) as submitted:
+
+        def after_outage(*lines):
+            regions.is_cut = True
+            for each in lines:
+                regions.call("west", each)
+            regions.is_cut = False
+            regions.catch_up("east", "west")
+            assert state_of(regions.worlds("east")[0]) == state_of(regions.worlds("west")[0])
+            return [each.args[3] for each in submitted.call_args_list]
+
+        yield after_outage
+
+
+@pytest.mark.parametrize("line", [f"COPY {{{A}}}0 {{{B}}}#", f"RENAME {{{A}}}# {{{B}}}#"])
+def test_many_values_that_change_shards_need_neither_a_huge_transaction_nor_a_full_copy(limited, line):
+    applied = limited(*[line.replace("#", str(each)) for each in range(12)])
+    assert INSTALL not in applied
+    assert max(map(len, applied)) < 100_000
+
+
+@pytest.mark.parametrize("line", [f"COPY {A} {B}", f"RENAME {A} {B}", f"BITOP NOT {B} {A}"])
+def test_a_value_beyond_the_limit_is_not_encoded_and_causes_one_full_copy(limited, line):
+    with mock.patch.object(register, "decode_records", wraps=register.decode_records) as decode:
+        assert limited("INCR n", line, "INCR n").count(INSTALL) == 1
+    assert all(len(each.args[0]) < 100_000 for each in decode.call_args_list)

@@ -10,7 +10,7 @@ import logging
 from typing import Any
 
 from redraft.commands.errors import OUT_OF_MEMORY
-from redraft.commands.replication import DIVERGED, INSTALL
+from redraft.commands.replication import DIVERGED, INSTALL, TOO_MUCH_TO_MOVE
 from redraft.error_codes import NO_DISK, NODE_FULL
 from redraft.errors import CommandError
 from redraft.keyspace.replication import Position, Receipts, ReplicationState, Role
@@ -73,6 +73,8 @@ class Following:
         self._node, self._register, self._users, self._link = node, register, users, link
         self._progress, self._state = progress, state
         self._written_ms = self._examined_fence = 0
+        self._stepwise_until: Position | None = None
+        """The end of some batches that were `TOO_MUCH_TO_MOVE`."""
 
     async def run(self) -> None:
         """Raises CommandError. It returns after a full copy, whose last steps are taken by `Register.read`."""
@@ -139,37 +141,49 @@ class Following:
             self._progress.copied_bytes += len(each)
             self._progress.error = ""
 
+    def _request(self, position: Position) -> Read:
+        if self._stepwise_until is not None and position.has_reached(self._stepwise_until, trusts_clocks=True):
+            self._stepwise_until = None
+        return Read(position, self._progress.is_full or self._stepwise_until is not None)
+
     async def _stream(self, position: Position) -> None:
         """Apply batches up to a new fence, while fetching the next ones."""
-        following = Task(self._node, self._link.ask(Read(position, self._progress.is_full), Changes))
-        advanced_ms = self._node.monotonic_ms()
+        following = Task(self._node, self._link.ask(request := self._request(position), Changes))
+        advanced_ms, is_stepwise = self._node.monotonic_ms(), False
         try:
             while position.fence in (0, self._examined_fence):
-                changes = await following
+                changes, is_stepwise = await following, request.is_stepwise
                 complete_ms, position = position.complete_ms, changes.batches[-1].position
                 if position.fence in (0, self._examined_fence):
-                    following = Task(self._node, self._link.ask(Read(position, self._progress.is_full), Changes))
-                await self._apply(changes)
+                    following = Task(self._node, self._link.ask(request := self._request(position), Changes))
+                await self._apply(changes, is_stepwise=is_stepwise)
                 if position.complete_ms > complete_ms or any(each.commands for each in changes.batches):
                     advanced_ms, self._progress.error = self._node.monotonic_ms(), ""
                     self._link.note_progress()
                 else:
                     self._link.note_stall(self._node.monotonic_ms() - advanced_ms)
         except CommandError as error:
-            if error.text != GONE:
+            if error.text == GONE:
+                reason = "the source no longer has the missing writes"
+            elif error.text == TOO_MUCH_TO_MOVE:
+                following.cancel()
+                self._link.close()
+                if not is_stepwise:
+                    self._stepwise_until = position
+                    return
+                reason = error.text.removeprefix("ERR ")
+            else:
                 raise
-            log.warning(
-                "standby: the source no longer has the missing writes; keeping the data until a new copy is whole"
-            )
+            log.warning("standby: %s; keeping the data until a new copy is whole", reason)
             await self._write(needs_copy=True)
         finally:
             following.cancel()
 
-    async def _apply(self, changes: Changes) -> None:
+    async def _apply(self, changes: Changes, *, is_stepwise: bool) -> None:
         await self._on_identity(changes.identity)
         progress = self._progress
         progress.lag_bytes = changes.lag_bytes + sum([len(each.commands) for each in changes.batches])
-        for batch in changes.batches if progress.is_full else _joined(changes.batches):
+        for batch in changes.batches if is_stepwise else _joined(changes.batches):
             is_due = self._node.monotonic_ms() >= self._written_ms + IDLE_COMMIT_MS
             if batch.commands or is_due or batch.position.fence not in (0, self._examined_fence):
                 await self._write(batch.commands, position=batch.position)

@@ -39,7 +39,7 @@ class Read(_Request, frozen=True):
 
     position: Position
     is_stepwise: bool = False
-    """Asks for the smallest batches, so that a full standby can apply a deletion without the writes after it."""
+    """Asks for the smallest batches, for a standby that cannot apply a write together with those after it."""
 
 
 class Changes(msgspec.Struct, frozen=True, array_like=True):

@@ -10,8 +10,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from redraft.commands.context import Context
+from redraft.commands.replication import MAX_VALUE_BYTES, TOO_MUCH_TO_MOVE
 from redraft.commands.store_record import STORE
 from redraft.commands.table import CommandTable
+from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.shard.interceptors import pack_calls
 from redraft.shard.invocation import invoke
@@ -89,8 +91,8 @@ def without_renames(
     context: Context,
 ) -> Calls:
     """Replace each rename that spans shards. `records` has the database, key and record of the existing `renamed_keys`,
-    and `context` an empty keyspace."""
-    keys, keyspace, result = renamed_keys(calls, owners), context.keyspace, Calls()
+    and `context` an empty keyspace. Raises CommandError with `TOO_MUCH_TO_MOVE`."""
+    keys, keyspace, result, moved_bytes = renamed_keys(calls, owners), context.keyspace, Calls(), 0
     # Unless an effect changes one of the values, their records stand in for them as strings.
     is_opaque = all(argv[0] in _IGNORE_VALUES or keys.isdisjoint(keys_of_effect(argv)) for argv in calls)
     for number, name, record in records:
@@ -99,7 +101,12 @@ def without_renames(
         keyspace.database(number).set_deadline(name, deadline_ms)
     with context.applying_effects():
         for argv in calls:
-            result += _result_of_rename(context, argv, is_opaque) if _spans_shards(argv, owners) else [argv]
+            if _spans_shards(argv, owners):
+                result += (moves := _result_of_rename(context, argv, is_opaque))
+                if (moved_bytes := moved_bytes + sum([len(word) for each in moves for word in each])) > MAX_VALUE_BYTES:
+                    break
+            else:
+                result.append(argv)
             key, step = _maybe_key(argv), _KEY_STEPS.get(argv[0])
             if argv[0] == b"SELECT":
                 keyspace.ensure_database(int(argv[1]))
@@ -108,6 +115,8 @@ def without_renames(
                 invoke(context, table.lookup_logged(call := as_command(argv)), call)
     _empty(keyspace)
     context.select(0)
+    if moved_bytes > MAX_VALUE_BYTES:
+        raise CommandError(TOO_MUCH_TO_MOVE)
     return result
 
 
