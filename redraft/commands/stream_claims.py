@@ -122,7 +122,7 @@ def xclaim(context: Context, argv: list[bytes]) -> Any:
     now_ms = context.clock_ms
     options = _XCLAIM.parse(argv, 5 + len(numbers), now_ms)
     delivered_ms, deliveries = options.get(b"time", now_ms), options.get(b"retrycount", -1)
-    if not 0 <= delivered_ms <= now_ms:
+    if not (0 <= delivered_ms <= now_ms or context.applies_effects):  # a source's clock may be ahead
         delivered_ms = now_ms
     stream, group = mutable_group(context, argv[1], argv[2], changes=0)
     before = group.last_id, len(group.pending)

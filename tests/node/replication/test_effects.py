@@ -280,3 +280,14 @@ def test_a_full_standby_applies_deletions(effect):
     for each in world.node.shards:
         each.shard.admit_entry = lambda _: False
     assert "disk" in apply(world, effect)
+
+
+def test_a_standby_whose_clock_is_behind_keeps_the_times_of_deliveries() -> None:
+    source, copy = World(), standby(World)
+    recorded, client = record(source), source.connect()
+    source.advance(5000)
+    for line in ("XADD s 1 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >"):
+        client(*line.split())
+    assert not apply(copy, drain(recorded))
+    assert state_of(copy) == state_of(source)
+    assert copy.connect()("XPENDING", "s", "g", "-", "+", "1") == [[b"1-0", b"c", 0, 1]]
