@@ -88,6 +88,7 @@ PROFILES: dict[str, dict[str, Any]] = {
     "promotions": {"changes_roles": True, "procedures": ("promote",), "procedure_interval_ns": 5 * SECOND},
     "outages": {"procedures": ("outage",), "procedure_interval_ns": 5 * SECOND, "retained_effects_bytes": 20_000},
     "psync": {"psync": True},
+    "idle-accounts": {"account_pause_ns": 20 * SECOND, "poll_interval_factor": 4},
     "real-polls": {"poll_interval_factor": 1},
     "busy-accounts": {"account_pause_ns": SECOND},
     "all-faults": {"faults": set()},

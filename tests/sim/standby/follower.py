@@ -9,7 +9,6 @@ from typing import Any
 
 from redraft.commands.all import TABLE
 from redraft.commands.context import Context
-from redraft.commands.dump_contents import content_of
 from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.rdb import file, payload
@@ -24,7 +23,6 @@ from sim.standby.accounts import EMPTY, READS, Accounts
 from sim.standby.links import REFUSE, Links
 from sim.standby.region import Contents, Region
 from sim.wires import CLIENTS, Connection
-from support.effects import comparable
 
 POLL_NS, TIMEOUT_NS = 2 * SECOND, 15 * SECOND
 DROP_SHARE = 0.04
@@ -76,7 +74,7 @@ class Follower:
     def contents(self) -> Contents:
         """Its keys."""
         return {
-            (label, key): (comparable(content_of(value)), database.deadline(key))
+            (label, key): (self.region.comparable(value), database.deadline(key))
             for label, database in self._context.keyspace.by_label().items()
             for key in [*database.keys_from(b"")]
             if (value := database.peek(key)) is not None

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 from redraft.commands.dump_contents import content_of
 from redraft.keyspace.replication import INITIAL, ReplicationState, Role
+from redraft.rdb.contents import StreamContent
 from redraft.shard.shard import Shard
 from redraft.slots import key_slot
+from redraft.values.value import AnyValue
 from sim.clocks import START_MS
 from sim.events import MS
 from sim.machine import Machine
@@ -71,10 +74,23 @@ class Region:
                 for key in database.keys_from(b""):
                     if key_slot(key) in slots:
                         found[label, key] = (
-                            comparable(content_of(value_of(image, database, key))),
+                            self.comparable(value_of(image, database, key)),
                             database.deadline(key),
                         )
         return found
+
+    def comparable(self, value: AnyValue) -> Any:
+        """A value without the expired records of idempotent XADD, which each copy reclaims by its own clock."""
+        if isinstance(content := content_of(value), StreamContent):
+            now_ms = START_MS + self.cluster.events.now_ns // MS + max(self.clock_error_ms, self.other.clock_error_ms)
+            oldest_ms = now_ms - 1000 * content.producers.duration_s
+            records = {
+                producer: kept
+                for producer, ids in content.producers.records.items()
+                if (kept := {name: each for name, each in ids.items() if each >> 64 > oldest_ms})
+            }
+            content = replace(content, producers=replace(content.producers, records=records))
+        return comparable(content)
 
     def describe(self) -> str:
         """Its state, and the progress that its nodes report."""
