@@ -84,6 +84,7 @@ PROFILES: dict[str, dict[str, Any]] = {
     },
     # These follow "standby".
     "fixed-roles": {"changes_roles": False},
+    "role-changes": {"changes_roles": True},
     "switchovers": {"changes_roles": True, "procedures": ("switch_over",), "procedure_interval_ns": 3 * SECOND},
     "promotions": {"changes_roles": True, "procedures": ("promote",), "procedure_interval_ns": 5 * SECOND},
     "outages": {"procedures": ("outage",), "procedure_interval_ns": 5 * SECOND, "retained_effects_bytes": 20_000},
