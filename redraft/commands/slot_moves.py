@@ -12,7 +12,7 @@
 Keys are transferred as image records (`values.codec`), and an empty record is a deletion. A large value is sent in
 portions; after the first, a `+` follows the database number and the data is appended. Later changes of it can be
 patches (`commands.slot_patches`). Each shard has its own clock, so RECEIVE, BULK and BRING return the destination's
-time, from which the source computes an offset for deadlines.
+time, from which the source computes an offset for deadlines. That of OWN is 0 only if all were.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from functools import partial
 from redraft.commands import parse
 from redraft.commands.command import Reply
 from redraft.commands.context import Context
+from redraft.commands.shifted_deadlines import record_deadlines
 from redraft.commands.slot_patches import PATCH_SUFFIX, MissingCopyError, apply_patch
 from redraft.commands.table import command
 from redraft.error_codes import STALE_MIGRATION
@@ -238,7 +239,9 @@ def own(context: Context, argv: list[bytes]) -> Reply:
     if not _require_ownership(context).slots:  # it has missed the changes to the indexes
         context.keyspace.define_indexes(sources.indexes)
         context.set_replication(sources.replication)
-    context.keyspace.ownership = _require_ownership(context).own(parse.positive(argv[2]))
+    context.keyspace.ownership = _require_ownership(context).own(move := parse.positive(argv[2]))
+    if context.effects is not None and parse.integer(argv[5]):
+        record_deadlines(context.effects, context.keyspace, in_ranges(context.keyspace.ownership.coming[move].slots))
     return OK
 
 

@@ -9,9 +9,7 @@ from collections.abc import Iterable
 
 from sim.profiles import parameter
 
-OFF: dict[str, str] = {
-    "shifted_deadlines": "compare a copy's deadlines exactly, although the stream lacks their shift by a migration",
-}
+OFF: dict[str, str] = {}
 """Descriptions by name."""
 _on: set[str] = set()
 _only: set[str] = set()

@@ -74,7 +74,7 @@ class Follower:
     def contents(self) -> Contents:
         """Its keys."""
         return {
-            (label, key): self.region.comparable(value, database.deadline(key))
+            (label, key): (self.region.comparable(value), database.deadline(key))
             for label, database in self._context.keyspace.by_label().items()
             for key in [*database.keys_from(b"")]
             if (value := database.peek(key)) is not None

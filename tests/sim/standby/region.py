@@ -8,7 +8,7 @@ from typing import Any
 
 from redraft.commands.dump_contents import content_of
 from redraft.keyspace.replication import INITIAL, ReplicationState, Role
-from redraft.rdb.contents import HashContent, StreamContent
+from redraft.rdb.contents import StreamContent
 from redraft.shard.shard import Shard
 from redraft.slots import key_slot
 from redraft.values.value import AnyValue
@@ -36,8 +36,6 @@ class Region:
         self.writable: set[int] = set()
         """The shards that have slots, and the role of a primary."""
         self.writable_until_ns = 0
-        self.compares_deadlines = True
-        """Otherwise only their presence counts."""
         self.clock_error_ms = 0
         """The largest so far, of a wall clock or a replicated clock."""
         self.cluster.on_applied = self._on_applied
@@ -75,10 +73,13 @@ class Region:
             for label, database in shard.keyspace.by_label().items():
                 for key in database.keys_from(b""):
                     if key_slot(key) in slots:
-                        found[label, key] = self.comparable(value_of(image, database, key), database.deadline(key))
+                        found[label, key] = (
+                            self.comparable(value_of(image, database, key)),
+                            database.deadline(key),
+                        )
         return found
 
-    def comparable(self, value: AnyValue, deadline_ms: int | None) -> Any:
+    def comparable(self, value: AnyValue) -> Any:
         """A value without the expired records of idempotent XADD, which each copy reclaims by its own clock."""
         if isinstance(content := content_of(value), StreamContent):
             now_ms = START_MS + self.cluster.events.now_ns // MS + max(self.clock_error_ms, self.other.clock_error_ms)
@@ -89,11 +90,7 @@ class Region:
                 if (kept := {name: each for name, each in ids.items() if each >> 64 > oldest_ms})
             }
             content = replace(content, producers=replace(content.producers, records=records))
-        if self.compares_deadlines:
-            return comparable(content), deadline_ms
-        if isinstance(content, HashContent):
-            return {name: (text, bool(ms)) for name, (text, ms) in comparable(content).items()}, bool(deadline_ms)
-        return comparable(content), bool(deadline_ms)
+        return comparable(content)
 
     def describe(self) -> str:
         """Its state, and the progress that its nodes report."""

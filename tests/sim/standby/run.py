@@ -13,7 +13,6 @@ from random import Random
 from typing import Any
 from unittest.mock import patch
 
-from redraft.commands import slot_moves
 from redraft.keyspace.replication import ReplicationState, Role
 from redraft.node.replication.standby import driver, following
 from redraft.node.replication.stream import effect_log, merge, reader
@@ -36,7 +35,7 @@ from sim.standby.procedures import POLL_NS, RECOVERY_NS, WITH_FIXED_ROLES, WITH_
 from sim.standby.region import Region
 from sim.standby.workload import Workload
 from sim.swarm import draw_copies, draw_shards
-from sim.switches import is_included, is_on
+from sim.switches import is_included
 from sim.trace import Trace
 from sim.transaction_chaos import TransactionChaos
 from support.newer import NEWER
@@ -141,7 +140,7 @@ class PairRun:
         """Run for `virtual_ns`, then let both clusters settle. Raises an exception on a violation."""
         first, second = (each.run for each in self.regions)
         operator = self._operator
-        with _forbidding_internal_errors(), self._watching_shifts():
+        with _forbidding_internal_errors():
             for each in (first, second, self.links, self._workload, self._follower):
                 if each is not None:
                     each.start()
@@ -161,21 +160,6 @@ class PairRun:
             second.cluster.settle(SETTLE_NS)
         require(not self.links.failures, "\n".join(self.links.failures))
         check_restores(second.cluster.invariants.transactions.steps, second.cluster.random("restores"))
-
-    @contextmanager
-    def _watching_shifts(self) -> Iterator[None]:
-        """Notice migrations that shift deadlines. The stream lacks that, which is a known bug (`sim.switches`)."""
-        original = slot_moves._import_records
-
-        def import_records(*arguments: Any) -> None:
-            if arguments[-1] and not is_on("shifted_deadlines"):
-                self.counts["runs with shifted deadlines"] = 1
-                for each in self.regions:
-                    each.compares_deadlines = False
-            original(*arguments)
-
-        with patch.object(slot_moves, "_import_records", import_records):
-            yield
 
     def _await_clients(self) -> None:
         for _ in range(3 * RECOVERY_NS // POLL_NS):

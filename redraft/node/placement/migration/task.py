@@ -189,6 +189,7 @@ class MigrationTask:
         self._begin_attempt()
 
     def _begin_attempt(self) -> None:
+        self._has_shifted = False
         self._attempt = first_attempt(self.term) + (self.progress.attempts + self.progress.waits)
         self.progress.attempts += 1
         self.progress.urgency = MAX_URGENCY
@@ -570,12 +571,16 @@ class MigrationTask:
 
     def _clock_offset_ms(self) -> int:
         """Return the offset to add to expiry times on the destination. It is 0 unless the clocks provably differ; a
-        slow reply is no evidence of that."""
+        slow reply is no evidence of that. It never returns to 0 within an attempt. Raises OperationFailedError."""
         if self._shard_ctx.shard.executor.fence is not None:  # they are those of another cluster
+            if self._has_shifted:
+                raise OperationFailedError
             return 0
         low, high = self._ahead_ms
-        offset_ms = min(max(0, low), high)
-        return offset_ms if abs(offset_ms) > CLOCK_TOLERANCE_MS else 0
+        if abs(offset_ms := min(max(0, low), high)) <= CLOCK_TOLERANCE_MS:
+            return 1 if self._has_shifted else 0
+        self._has_shifted = True
+        return offset_ms
 
     def _check_not_aborted(self) -> None:
         """Raise OperationFailedError if the attempt was invalidated or the migration cancelled."""
