@@ -96,6 +96,16 @@ def exec_aborted_by(error: CommandError) -> CommandError:
     return CommandError("EXECABORT Transaction discarded because of: " + error.text.removeprefix("ERR "))
 
 
+def is_read_only(reply: object) -> bool:
+    """Whether a reply is a fence's refusal, to which a script may have added its location."""
+    return isinstance(reply, CommandError) and reply.text.startswith(READ_ONLY)
+
+
+def exec_read_only() -> CommandError:
+    """The reply to a transaction that a fence refuses."""
+    return exec_aborted_by(CommandError(READ_ONLY))
+
+
 def unknown_command(argv: list[bytes], *, as_redis_8: bool) -> CommandError:
     """The error for an unknown command. It shows the beginning of the arguments (server.c, processCommand), or says why
     one of Redis's commands is missing."""

@@ -354,6 +354,8 @@ class Executor:
                 self.enter_transaction(inside=False)
                 reply = replies[queue_start:]
                 replies[queue_start:] = [QUEUED] * len(reply)
+                if self.fence is not None and any(map(errors.is_read_only, reply)):
+                    reply = errors.exec_read_only()
             replies.append(reply)
             ended = monotonic_ns()
             took, started = ended - started, ended
@@ -525,8 +527,12 @@ class Executor:
                 replies.append(self.read(recipients, command, argvs, database))
         return replies
 
-    def transaction(self, owner: object, transaction: Transaction) -> list[Reply]:
+    def transaction(self, owner: object, transaction: Transaction) -> Reply:
         """Execute a transaction and return the EXEC reply."""
+        if is_refused := self.fence is not None and any(map(Fence.refuses, transaction.commands())):
+            # Its logged steps still pass through the fence, as they do at the other replicas.
+            logged = [step for step in transaction.steps if step.command and step.command.kind is _DATA_WRITE]
+            transaction = Transaction(logged)
         replies: list[Reply] = []
         self.enter_transaction(inside=True)
         self.exec_time_us = 0
@@ -540,7 +546,7 @@ class Executor:
         finally:
             self.exec_time_us = None
         self.enter_transaction(inside=False)
-        return replies
+        return errors.exec_read_only() if is_refused else replies
 
     def enter_transaction(self, *, inside: bool) -> None:
         """Enter or leave a transaction. On leaving, serve the blocked commands whose keys it has made ready."""

@@ -95,10 +95,12 @@ class Fence(Interceptor):
         self._inner = Interceptor() if inner is None else inner
 
     def wrap(self, command: Command, handler: Handler, run: RunHandler | None) -> tuple[Handler, RunHandler | None]:
-        # The internal commands of clients are refused before they are logged. A recovery needs some of them too.
-        return (
-            (_refuse, None) if is_fenced(command) and not command.internal else self._inner.wrap(command, handler, run)
-        )
+        return (_refuse, None) if self.refuses(command) else self._inner.wrap(command, handler, run)
+
+    @staticmethod
+    def refuses(command: Command) -> bool:
+        """The internal commands of clients are refused before they are logged. A recovery needs some of them too."""
+        return is_fenced(command) and not command.internal
 
 
 def _refuse(context: Context, argv: list[bytes]) -> Reply:

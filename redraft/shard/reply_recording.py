@@ -6,16 +6,17 @@ from collections import deque
 from collections.abc import Iterator
 
 from redraft.commands.command import Reply
-from redraft.commands.errors import UNBLOCKED_BY_CHANGE
+from redraft.commands.errors import UNBLOCKED_BY_CHANGE, exec_read_only, is_read_only
 from redraft.errors import CommandError
 from redraft.keyspace.reply_cache import MAX_BYTES, MAX_RECORD_BYTES, Position, Record, RecordedWait, ReplyCache
 from redraft.keyspace.waiters import Waiter
+from redraft.resp import elements
 from redraft.resp.budget import TOO_LARGE, reply_bytes
-from redraft.resp.encoder import ENCODED_OK
+from redraft.resp.encoder import ENCODED_OK, encode
 from redraft.shard.entry import LoggedRun
 from redraft.shard.executor import Executor
 from redraft.shard.mixed import EXEC, MULTI
-from redraft.shard.reply_plans import Part, Plan, Read, maybe_encoded
+from redraft.shard.reply_plans import READS, WRITES, Part, Plan, Read, maybe_encoded
 
 MAX_DEFERRED_BYTES = 64 << 10
 
@@ -53,6 +54,17 @@ def _take(runs: deque[LoggedRun], count: int, *, with_exec: bool) -> list[Logged
             count -= len(argvs)
         taken.append(LoggedRun(database, argvs))
     return taken
+
+
+def abort_fenced_transactions(plan: Plan, sources: list[list[Reply]]) -> None:
+    """Make a logged plan answer EXECABORT where the leader does: in place of each array that has a refused write."""
+    without_refusals = [sources[READS], [None if is_read_only(each) else each for each in sources[WRITES]]]
+    aborted = encode(exec_read_only(), 2)
+    for part in plan.parts:
+        if len(part.steps) > 1 and (data := _assemble(part, sources, b"")):
+            others = elements.replies(_assemble(part, without_refusals, b"") or data)
+            pairs = zip(elements.replies(data), others, strict=True)
+            part.steps = [aborted if each != other and elements.is_array(each) else each for each, other in pairs]
 
 
 class _DeferredPlans:

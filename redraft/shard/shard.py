@@ -50,7 +50,7 @@ from redraft.shard.batch import Batch, Transaction
 from redraft.shard.executor import Executor
 from redraft.shard.mixed import Mixed
 from redraft.shard.reply_plans import READS, decode_plan
-from redraft.shard.reply_recording import apply_with_reads, record_plan, record_served
+from redraft.shard.reply_recording import abort_fenced_transactions, apply_with_reads, record_plan, record_served
 from redraft.shard.speculation import SpeculationAbortedError, Speculator
 from redraft.shard.transaction_entries import TIMED_COMMIT, execution_header
 
@@ -608,6 +608,8 @@ class Shard:
             executor.begin(header)
             plan = decode_plan(entry.plan_of(data))
             sources = apply_with_reads(executor, entry.runs(data), plan.reads)
+            if executor.fence is not None:
+                abort_fenced_transactions(plan, sources)
         record_plan(self.keyspace.replies, plan, sources, position, time_ms, size - budget.unmetered_bytes)
         return outcome
 

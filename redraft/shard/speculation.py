@@ -62,6 +62,7 @@ from redraft.shard.batch import (
 )
 from redraft.shard.effects import WRITE, Effect, EffectApplier, Part, ScriptRun, logged, parts_of
 from redraft.shard.executor import RUN_NS, Executor, recipient_at
+from redraft.shard.interceptors import Fence
 from redraft.shard.invocation import error_reply, invoke
 from redraft.shard.mixed import Mixed
 from redraft.shard.script_context import LeftShard, LoggedCall
@@ -375,15 +376,20 @@ class Speculator:
         replies, budget = run.replies, self._context.replies
         self.current_owner = lambda: recipient_at(recipients, run.position)
         is_in_bulk = len(argvs) > 1 and command.run is not None and self._apply_executor.slow_ns >= RUN_NS
+        is_behind_fence = self._executor.interceptor is not None
         self._executor.enter_transaction(inside=True)
         while (done := len(replies)) < len(argvs):
             self.begin_call(0)
             began_ns = run.started_ns
-            some = self._attempt_some(command, argvs[done : done + BULK]) if is_in_bulk else None
+            some = (
+                self._attempt_some(command, argvs[done : done + BULK]) if is_in_bulk and not is_behind_fence else None
+            )
             try:
                 some = some or [self.attempt(command, argvs[done])]
             except LeftShard:
                 some = [LeftShard()]
+            if is_behind_fence and errors.is_read_only(some[0]):  # a retry would publish its messages again
+                self._effects[:] = [each for each in self._effects if each.command.kind is WRITE]
             for reply in some:
                 if type(reply) is not int and reply is not OK and reply is not None:
                     if type(reply) is LeftShard:
@@ -482,7 +488,9 @@ class Speculator:
         """Speculate a transaction, replace its script steps with their effects, and return all its writes."""
         executor, steps = self._executor, [*transaction.steps]
         effects: list[Effect] = []
-        returned_bytes = 0
+        returned_bytes, is_behind_fence = 0, executor.interceptor is not None
+        if is_behind_fence and any(map(Fence.refuses, transaction.commands())):
+            raise CommandError(errors.READ_ONLY)
         executor.enter_transaction(inside=True)
         for position, (command, argv, database, _) in enumerate(steps):
             if command is None or not (command.kind is WRITE or command.is_scripting):
@@ -500,6 +508,8 @@ class Speculator:
             self.database = database
             tally, started_ns = self.new_tally(), self._monotonic_ns()
             reply = executor.limited(command, owner, self.attempt(command, argv))
+            if is_behind_fence and errors.is_read_only(reply):
+                raise CommandError(errors.READ_ONLY)
             self.flush_blind_writes()
             took_ns = self._monotonic_ns() - started_ns
             count = partial(self._apply_executor.count_script, owner, command, argv, reply, took_ns, tally)

@@ -9,7 +9,7 @@ from operator import attrgetter
 from typing import NoReturn
 
 from redraft.commands.command import Command, Kind, Reply
-from redraft.commands.errors import READ_ONLY
+from redraft.commands.errors import READ_ONLY, is_read_only
 from redraft.commands.lock_keys import keys_of
 from redraft.commands.replication import is_fenced
 from redraft.commands.tally import Tally
@@ -326,9 +326,14 @@ class Execution:
         was_in_script, self._is_in_script = self._is_in_script, True
         self._is_fenced = True in map(_IS_FENCED, self._grants.values())
         try:
-            return self._run_script(self, command, argv, database)
+            reply = self._run_script(self, command, argv, database)
+        except CommandError as error:
+            reply = error.with_traceback(None)
         finally:
             self._is_in_script = was_in_script
+        if self._is_fenced and is_read_only(reply):  # a retry would publish the unit's messages again
+            raise _Refused(READ_ONLY)
+        return reply
 
     def _execute_spanning(self, command: Command, argv: list[bytes], database: int) -> Reply:
         """If it raises CommandError, only some parts may have run. It then counts as it would in one shard: all its

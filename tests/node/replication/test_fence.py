@@ -13,6 +13,7 @@ from support.fleet import Fleet, say
 from support.gateways import GatewayFleet
 from support.shards import FourShardWorld, know_each_other
 
+ABORTED = f"EXECABORT Transaction discarded because of: {READ_ONLY}"
 WRITES = """SET a 2
 SET a 2; SET a 3; SET a 4
 INCR a; INCR a
@@ -70,7 +71,7 @@ def test_every_route_refuses_writes(fleet):
     fleet.settle()
     assert not apply(fleet, role=Role.FENCED)
     before, indexes = [*map(state_of, fleet.worlds.values())], log_indexes(fleet)
-    assert str(say(fleet, queued, "EXEC")[-1]) == f"EXECABORT Transaction discarded because of: {READ_ONLY}"
+    assert str(say(fleet, queued, "EXEC")[-1]) == ABORTED
     assert str(run(fleet, "MULTI", "INCR a", "EXEC")[-1]).startswith("EXECABORT")
     for line in ("SET a 2", "MIGRATE 127.0.0.1 1 a 0 100", "ACL SETUSER u", "ACL DELUSER u", "ACL LOAD"):
         assert str(run(fleet, line, node=3)[0]) == READ_ONLY
@@ -91,7 +92,7 @@ def test_every_route_refuses_writes(fleet):
             assert [str(each)[: len(READ_ONLY)] for each in run(fleet, *lines, node=node)] == [READ_ONLY] * len(
                 lines
             ), lines
-            assert "READONLY" in str(run(fleet, "MULTI", *lines, "EXEC", node=node)), lines
+            assert str(run(fleet, "MULTI", *lines, "EXEC", node=node)[-1]) == ABORTED, lines
     assert [*map(state_of, fleet.worlds.values())] == before
     assert not apply(fleet, role=Role.PRIMARY)
     assert run(fleet, "INCR a", node=3) == [2]
@@ -177,3 +178,46 @@ def test_a_script_catches_the_refusal_in_any_number_of_shards(fleet):
         script = f"return {{redis.call('GET','a'), redis.pcall({write}).err, redis.call('GET','b')}}"
         for node, keys in ((1, "2 a b"), (2, "2 a b"), (1, "0")):
             assert run(fleet, f'EVAL "{script}" {keys}', node=node) == [[b"1", READ_ONLY.encode(), b"2"]]
+
+
+def check_that_refusals_publish_nothing(fleet, worlds):
+    say(fleet, subscriber := fleet[1].connect(), "SUBSCRIBE ch")
+    assert not apply(fleet, role=Role.FENCED)
+    fleet.pass_time(100)
+    publish = "redis.call([[PUBLISH]],[[ch]],[[m]])"
+    writes = ["INCR a", "MSET a 1 b 1", "REDRAFT ONCE n INCR a"]
+    for keys in ("1 a", "2 a b"):
+        writes += [f"EVAL {publish}redis.call([[INCR]],[[a]]) {keys}", f"REDRAFT ONCE n EVAL {publish} {keys}"]
+    for world in worlds:
+        world.node.policy.request_checks.clear()
+        client = world.connect()
+        for write in writes:
+            assert [str(each)[:8] for each in say(fleet, client, write, write)] == ["READONLY"] * 2
+            for other in ("GET a", "PUBLISH ch m", f"EVAL {publish} 1 a", "CLIENT SETNAME changed"):
+                assert str(say(fleet, client, "MULTI", other, write, "EXEC")[-1]) == ABORTED, (write, other)
+        assert say(fleet, client, "CLIENT GETNAME") == [None]
+    run(fleet, f"EVAL {publish} 1 a")
+    fleet.pass_time(100)
+    assert subscriber.replies() == [[b"message", b"ch", b"m"]]
+
+
+def test_no_part_of_a_refused_transaction_or_script_runs(fleet):
+    check_that_refusals_publish_nothing(fleet, [*fleet.worlds.values()][:2])
+
+
+def test_nor_does_one_through_a_gateway():
+    fleet = GatewayFleet(FourShardWorld)
+    check_that_refusals_publish_nothing(fleet, [fleet.add_gateway()])
+
+
+@pytest.mark.parametrize("fleet", ["one shard"], indirect=True)
+@pytest.mark.parametrize("other", ["GET a", "PUBLISH ch m"])
+def test_every_replica_records_the_abort_for_a_lost_answer(fleet, other):
+    assert not apply(fleet, role=Role.FENCED)
+    fleet.pass_time(100)
+    fleet[2].node.policy.request_checks.clear()
+    run(fleet, "MULTI", other, "INCR a", "EXEC", node=2)
+    fleet.pass_time(50)
+    for world in fleet.worlds.values():
+        (cache := world.node.shards[0].shard.keyspace.replies).catch_up()
+        assert "EXECABORT" in str(cache.by_session)

@@ -98,6 +98,7 @@ class Workload:
 
     def _maybe_error(self, reply: Any, refusals: tuple[str, ...]) -> str:
         self._first.run.clients.multi_key_operations += 1
+        require(not (isinstance(reply, list) and "READONLY" in str(reply)), f"a fence let EXEC run in part: {reply!r}")
         for each in reply if isinstance(reply, list) else [reply]:
             if isinstance(each, ReplyError):
                 require(str(each).startswith(("UNKNOWN ", *refusals)), f"a client of the accounts got {reply!r}")
