@@ -40,7 +40,9 @@ PREFIXES = {
     "IOERR": Explanation(
         "MIGRATE could not reach its target, or lost it.", "Check the keys on both servers.", may_have_run=True
     ),
-    "LOADING": Explanation("The node is loading its data or users.", "Retry, or use another node."),
+    "LOADING": Explanation(
+        "The node is loading its data or users, or a standby its first copy.", "Retry, or use another node."
+    ),
     "MISCONF": Explanation("Disks are nearly full.", "Delete keys or add space."),
     "MOVED": Explanation("With `redirect moved`, another node leads the slot.", "Resend to the given address."),
     "NOAUTH": Explanation("The connection is not authenticated.", "Send AUTH."),
@@ -67,7 +69,8 @@ PREFIXES = {
         "Retry; shorten a slow script.",
     ),
     "UNBLOCKED": Explanation(
-        "CLIENT UNBLOCK, a leader change or a stream's deletion ended a wait.", "Repeat the command if needed."
+        "CLIENT UNBLOCK, a leader change, a switchover, a fence or a stream's deletion ended a wait.",
+        "Repeat the command if needed.",
     ),
     "UNKILLABLE": Explanation("The script to kill has written.", "Wait, or stop its node."),
     "UNKNOWN": Explanation(

@@ -14,8 +14,11 @@ ROLES = PRIMARY, FENCED, STANDBY = "primary", "fenced", "standby"
 NONE, CONNECTING, COPYING, FOLLOWING = "none", "connecting", "copying", "following"
 DISCONNECTED, SWITCHING, DETACHED = "disconnected", "switching", "detached"
 STATES = NONE, CONNECTING, COPYING, FOLLOWING, DISCONNECTED, SWITCHING, DETACHED
+STOPPED = "stopped"
+"""A follower that retries, but is full or refused."""
 REDIS = "redis"
 FOLLOWER_KINDS = STANDBY, REDIS
+_NAMES = {STANDBY: "standby", REDIS: "Redis replica"}
 DETACHED_ADVICE = (
     "this cluster is a restored or recovered standby, so it neither follows nor accepts writes: "
     "make it writable with redraft standby promote --force, or resume with redraft standby follow"
@@ -23,7 +26,7 @@ DETACHED_ADVICE = (
 
 
 class Follower(msgspec.Struct, frozen=True, rename="kebab"):
-    """A connected standby or Redis replica."""
+    """A connected or `STOPPED` standby or Redis replica."""
 
     kind: str
     address: str
@@ -32,6 +35,8 @@ class Follower(msgspec.Struct, frozen=True, rename="kebab"):
     state: str
     lag_seconds: float | None
     lag_bytes: int
+    error: str = ""
+    """Why it has stopped."""
 
 
 class Replication(msgspec.Struct, frozen=True, rename="kebab"):
@@ -68,9 +73,14 @@ class Replication(msgspec.Struct, frozen=True, rename="kebab"):
             return f"{self.role}, switching over to its standby"
         if self.role == FENCED:
             return FENCED
-        kinds, names = [each.kind for each in self.followers], {STANDBY: "standby", REDIS: "Redis replica"}
-        counts = [counted(kinds.count(kind), name) for kind, name in names.items() if kind in kinds]
+        kinds = [each.kind for each in self.followers if not each.error]
+        counts = [counted(kinds.count(kind), name) for kind, name in _NAMES.items() if kind in kinds]
         return f"followed by {' and '.join(counts)}" if counts else ""
+
+    def warnings(self) -> list[str]:
+        """The followers that have stopped, which do not degrade their source."""
+        stopped = [each for each in self.followers if each.error]
+        return [f"the {_NAMES[each.kind]} at {each.address} has stopped: {each.error}" for each in stopped]
 
     def problems(self) -> list[str]:
         """What degrades the cluster."""
@@ -92,8 +102,10 @@ class Replication(msgspec.Struct, frozen=True, rename="kebab"):
 def combine(reports: Iterable[Replication]) -> Replication:
     """The newest state that any of some nodes knows, with the followers of all."""
     known = [*reports]
+    followers = [follower for each in known for follower in each.followers]
+    stopped = {(each.kind, each.address): each for each in followers if each.error}  # it may have tried several nodes
     return structs.replace(
         max(known, key=lambda each: (each.version, each.state != CONNECTING, each.complete_until_ms or 0)),
-        followers=[follower for each in known for follower in each.followers],
+        followers=[*(each for each in followers if not each.error), *stopped.values()],
         retained_bytes=max(each.retained_bytes for each in known),
     )

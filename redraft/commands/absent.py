@@ -19,6 +19,9 @@ _NAMES_BY_REASON = {
 }
 REASONS = {name.encode(): reason for reason, names in _NAMES_BY_REASON.items() for name in names.split()}
 """By the command's full lower-case name (`replicaof`, `cluster|flushslot`)."""
+AT_STANDBY = REASONS | dict.fromkeys(
+    (b"replicaof", b"slaveof"), "this cluster is a standby: use redraft standby promote, switchover or follow"
+)
 
 _SEARCH_NAMES_BY_REASON = {
     "use FT.DROPINDEX": "ft.drop",
@@ -38,8 +41,8 @@ CATEGORIES = ("array", "timeseries", "bloom", "cuckoo", "cms", "topk", "tdigest"
 """The ACL categories of Redis 8 that contain only unsupported commands."""
 
 
-def explain(name: bytes) -> str | None:
+def explain(name: bytes, reasons: dict[bytes, str] = REASONS) -> str | None:
     """The end of the error text for a full lower-case command name, or None if the name is simply unknown."""
     prefix, _, rest = name.partition(b".")
-    reason = _SEARCH_REASONS.get(name) or _MODULE_REASONS.get(prefix) if rest else REASONS.get(name)
+    reason = _SEARCH_REASONS.get(name) or _MODULE_REASONS.get(prefix) if rest else reasons.get(name)
     return reason and f"unsupported: {reason}"

@@ -106,11 +106,11 @@ def exec_read_only() -> CommandError:
     return exec_aborted_by(CommandError(READ_ONLY))
 
 
-def unknown_command(argv: list[bytes], *, as_redis_8: bool) -> CommandError:
+def unknown_command(argv: list[bytes], *, as_redis_8: bool, reasons: dict[bytes, str] = absent.REASONS) -> CommandError:
     """The error for an unknown command. It shows the beginning of the arguments (server.c, processCommand), or says why
     one of Redis's commands is missing."""
     text = f"ERR unknown command '{printable(argv[0], 128)}'"
-    if (reason := absent.explain(argv[0].lower())) is not None:
+    if (reason := absent.explain(argv[0].lower(), reasons)) is not None:
         return CommandError(f"{text}: {reason}")
     if as_redis_8 and len(argv) == 1:
         return CommandError(text)

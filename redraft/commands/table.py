@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from redraft.commands import errors
+from redraft.commands import absent, errors
 from redraft.commands.command import (
     Command,
     CrossSlotCheck,
@@ -52,6 +52,7 @@ class CommandTable:
         """The level of new log entries: `log_level`, possibly with the flag `KEEPS_REDIS_7`."""
         self._entry_flags = 0
         self._peer_level = FIRST
+        self.absent_reasons = absent.REASONS
         self.has_redis_8_formats: Callable[[], bool] = lambda: False
         """Selects the text for an unknown command."""
         self.by_name: dict[bytes, Command] = {}
@@ -188,7 +189,7 @@ class CommandTable:
         name = argv[0].lower()
         command = self.by_name.get(argv[0]) or self.by_name.get(name) or self._commands.get(name.decode("latin-1"))
         if command is None:
-            raise errors.unknown_command(argv, as_redis_8=self.has_redis_8_formats())
+            raise errors.unknown_command(argv, as_redis_8=self.has_redis_8_formats(), reasons=self.absent_reasons)
         if command.subcommands and len(argv) > 1:
             if (text := self.maybe_no_subcommand(command, argv, internal=internal)) is not None:
                 raise CommandError(text)

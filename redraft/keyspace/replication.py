@@ -110,6 +110,10 @@ class ReplicationState(msgspec.Struct, frozen=True, array_like=True):
     def active_fence(self) -> int:
         return self.fence if self.role is Role.FENCED else 0
 
+    @property
+    def awaits_first_copy(self) -> bool:
+        return self.role is Role.STANDBY and self.peer is not None and self.position is None
+
 
 INITIAL = ReplicationState()
 encode = msgspec.msgpack.Encoder().encode

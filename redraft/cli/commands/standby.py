@@ -81,7 +81,7 @@ def build_parser() -> Parser:
             metavar=name,
             help="nodes of the other cluster, as this one reaches them: HOST:PORT, or rediss://HOST:PORT for TLS",
         )
-        verb.add_argument("--discard", action="store_true", help="replace this cluster's data by that of the other")
+        verb.add_argument("--discard", action="store_true", help="replace this cluster's data and users by the other's")
         verb.add_argument("--no-wait", action="store_true", help="do not wait until it has caught up")
         _add_timeout(verb, 120.0, "stop waiting after this long without progress")
     rejoin.add_argument("--save", metavar="FILE", help="write the reported writes to a file, for redis-cli --pipe")
@@ -152,6 +152,6 @@ def _status(here: Remote, *, as_json: bool) -> int:
     lines = format_replication(report)
     if report.complete_until_ms:
         lines.append(f"it has every write that its source acknowledged until {format_time(report.complete_until_ms)}")
-    lines += [f"degraded: {each}" for each in problems]
+    lines += [f"degraded: {each}" for each in problems] + [f"warning: {each}" for each in report.warnings()]
     print(json.dumps(msgspec.to_builtins(report) | {"wrong": problems}) if as_json else "\n".join(lines))
     return EXIT_FAILURE if problems else EXIT_OK

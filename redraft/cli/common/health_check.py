@@ -135,7 +135,7 @@ def check_cluster(node: NodeClient, connect: Connect) -> HealthReport:
     if not (has_leader or leaderless):
         leaderless = [_no_leader_reason(rows, found)]
     state = NO_LEADER if leaderless else DEGRADED if problems else HEALTHY
-    warnings = _warnings(statuses) + view.warnings
+    warnings = _warnings(statuses) + view.warnings + view.replication.warnings()
     return HealthReport(
         found.probes[view.origin].status, rows, state, leaderless + problems, view, warnings, view.replication
     )

@@ -59,4 +59,5 @@ def format_replication(report: Replication) -> list[str]:
         lines.append(f"the last switchover was abandoned: {report.failure}")
     if report.retained_bytes:
         lines.append(f"writes retained for followers: up to {size(report.retained_bytes)} per node")
-    return lines + format_table(msgspec.to_builtins(report.followers))
+    rows = msgspec.to_builtins(report.followers)
+    return lines + format_table([{name: cell for name, cell in row.items() if name != "error"} for row in rows])

@@ -78,6 +78,11 @@ class Procedures:
             try:
                 report = self._here.report()
             except UserError as error:
+                if error.exit_code == EXIT_REFUSED and not is_transient(error):
+                    raise _refused(
+                        "the standby keeps following, but now has its source's users, and refuses this login "
+                        f"({error}): run redraft standby status as one of them"
+                    ) from error
                 if not is_transient(error):
                     raise
                 problem = str(error)
@@ -192,7 +197,8 @@ class Procedures:
     def _fence(self, source: Remote, cluster: str, *, drains: bool) -> bool:
         """Returns whether this cluster has then received all writes of the source."""
         _require_cluster(source, cluster)
-        source.change("FENCE")
+        if source.describe().state.role is not Role.STANDBY:
+            source.change("FENCE")
         if (end := source.describe()).state.role is not Role.FENCED:
             raise UserError("it is a standby itself, or in a switchover")
         deadline = time.monotonic() + SOURCE_SECONDS

@@ -6,8 +6,9 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any
 
+from redraft.commands import absent
 from redraft.keyspace.replication import Role
-from redraft.node.admission.read_only import refuse_writes
+from redraft.node.admission.read_only import refuse_reads, refuse_writes
 from redraft.node.replication.coroutines import Task
 from redraft.node.replication.psync.drain import Drain
 from redraft.node.replication.psync.replicas import Replicas
@@ -51,8 +52,14 @@ class ReplicationService:
             self.add_shard(each)
 
     def _on_role_changed(self) -> None:
-        checks, is_primary = self._node.policy.request_checks, self.status.state.role is Role.PRIMARY
-        checks[:] = [each for each in checks if each is not refuse_writes] + ([] if is_primary else [refuse_writes])
+        checks, state = self._node.policy.request_checks, self.status.state
+        is_primary = state.role is Role.PRIMARY
+        checks[:] = [each for each in checks if each not in (refuse_writes, refuse_reads)]
+        if not is_primary:
+            checks.append(refuse_writes)
+        if state.awaits_first_copy:
+            checks.append(refuse_reads)
+        self._node.table.absent_reasons = absent.AT_STANDBY if state.role is Role.STANDBY else absent.REASONS
         self._node.memory.eviction.set_role(is_primary=is_primary)
 
     def add_shard(self, shard_ctx: ShardContext) -> None:

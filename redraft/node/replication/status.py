@@ -43,6 +43,7 @@ class Status:
         self._progress, self._heard_ms = Progress(), 0
         self.changed: Event[[]] = Event()
         self.role_changed: Event[[]] = Event()
+        """Also emitted when `awaits_first_copy` changes."""
         node.network.queries.serve(REPORT, self._on_report)
         node.network.peer_sync.connected.subscribe(lambda peer: self._tell(Progress(), [peer]))
 
@@ -51,9 +52,10 @@ class Status:
         if state.version > (old := self.state).version:
             self.state = state
             self.changed.emit()
-            if (state.role, state.peer, state.is_provisional) != (old.role, old.peer, old.is_provisional):
+            has_new_role = (state.role, state.awaits_first_copy) != (old.role, old.awaits_first_copy)
+            if has_new_role or (state.peer, state.is_provisional) != (old.peer, old.is_provisional):
                 self.report(Progress())
-            if state.role is not old.role:
+            if has_new_role:
                 self.role_changed.emit()
 
     def report(self, progress: Progress) -> None:

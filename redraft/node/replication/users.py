@@ -39,6 +39,10 @@ class UserCopier:
         """Raise CommandError if `adopt` would refuse these."""
         self._changes(wanted, {})
 
+    def deleted_by(self, wanted: Definitions) -> list[bytes]:
+        """The names of the users that `adopt` would delete. Raises CommandError."""
+        return sorted(name for name, user in self._changes(wanted, {}).items() if user is None)
+
     def _definitions(self) -> Definitions:
         """This cluster's users, including the deleted ones."""
         records = self._table.records

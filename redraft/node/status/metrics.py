@@ -197,7 +197,7 @@ def _one_of(choices: Sequence[str], current: str) -> Samples:
 
 
 def _followers(node: Node) -> Samples:
-    kinds = Counter(each.kind for each in replication_report(node).followers)
+    kinds = Counter(each.kind for each in replication_report(node).followers if not each.error)
     return [((kind,), kinds[kind]) for kind in FOLLOWER_KINDS]
 
 

@@ -90,6 +90,8 @@ def why_not_ready(node: Node, *, ignore_leaderless: bool = False) -> str:
         return "the node is waiting for the other initial members"
     if node.network.state_loss.is_amnesiac(node.id):
         return "the node lost acknowledged Raft state and is catching up"
+    if node.replication.status.state.awaits_first_copy:
+        return "the standby's first copy is not complete"
     affected: dict[tuple[str, str], list[GroupId]] = {}
     for shard_ctx in node.listed_shards():
         if problem := _shard_problem(node, shard_ctx):

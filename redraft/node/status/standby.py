@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from redraft.cluster import live_copies
-from redraft.cluster.live_copies import COPYING, FOLLOWING, REDIS, STANDBY, Follower, Replication
+from redraft.cluster.live_copies import COPYING, FOLLOWING, REDIS, STANDBY, STOPPED, Follower, Replication
 from redraft.common.addresses import join_address
 from redraft.keyspace.replication import Role
 from redraft.node.node import Node
@@ -54,7 +54,12 @@ def _activity(status: Status) -> str:
 
 
 def _followers(node: Node) -> Iterator[Follower]:
+    full, refused = node.replication.standbys.stopped.reasons(), node.replication.replicas.stopped.reasons()
+    for kind, reasons in ((STANDBY, full), (REDIS, refused)):
+        yield from (Follower(kind, address, node.id, STOPPED, None, 0, text) for address, text in reasons.items())
     for session, standby in node.replication.standbys.connected.items():
+        if standby.is_full and session.host in full:
+            continue
         state, lag_seconds = COPYING if standby.copy else FOLLOWING, _maybe_age_seconds(node, standby.complete_ms)
         yield Follower(STANDBY, session.address, node.id, state, lag_seconds, standby.lag_bytes)
     for each in node.replication.replicas.statuses():

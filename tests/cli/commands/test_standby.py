@@ -109,7 +109,7 @@ def test_mistakes_change_no_role(regions):
         (("promote", *EAST), 2, "needs --force"),
         (("follow", "redis://:secret@west:1", *EAST), 2, "masterauth"),
         (("follow", "west:1,rediss://west:2", *EAST), 2, "same scheme"),
-        (("follow", "west:1", "-a", "north:1"), 4, "has data"),
+        (("follow", "west:1", "-a", "north:1"), 4, "not swapped; then use --discard"),
         (("follow", "east:1", *WEST), 4, "is a standby of this one"),
         (("switchover", *EAST, "--source", "gone:1"), 3, "needs the source"),
         (("switchover", *EAST, "--source", "north:1"), 4, "not this cluster's source"),
@@ -166,3 +166,29 @@ def test_a_rejoin_that_cannot_save_discards_nothing(regions, tmp_path):
     assert "no longer all retained" in output
     assert standby_json(*rejoin)["lost"] is None
     assert regions.role("west") is Role.STANDBY
+
+
+def test_following_deletes_users_only_on_request_and_explains_a_lost_login(regions, monkeypatch):
+    def refuse(self):
+        raise RefusedError("WRONGPASS invalid", exit_code=EXIT_REFUSED)
+
+    regions.call("north", "ACL SETUSER own on")
+    status, output = standby("follow", "west:1", "-a", "north:1")
+    assert (status, "(own)" in output, regions.role("north")) == (4, True, Role.PRIMARY)
+    monkeypatch.setattr(Remote, "report", refuse)
+    assert "keeps following" in standby("follow", "west:1", "-a", "north:1", "--discard")[1]
+    regions.until(lambda: regions.call("north", "ACL USERS") == [b"default"])
+
+
+def test_a_switchover_says_that_the_source_is_fenced(regions):
+    regions.call("west", "REDRAFT STANDBY FENCE")
+    assert "the source is fenced" in standby("switchover", *EAST)[1]
+
+
+def test_the_source_reports_a_full_standby(regions):
+    for limit, state in ((1, "stopped"), (0, "following")):
+        regions.call("east", f"CONFIG SET maxmemory {limit}")
+        regions.call("west", "SET k v")
+        regions.pass_time(3000)
+        assert [each["state"] for each in standby_json("status", *WEST)["followers"]] == [state]
+        assert ("lacks memory" in standby("status", *WEST)[1]) == bool(limit)

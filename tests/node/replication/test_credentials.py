@@ -45,3 +45,17 @@ def test_a_command_keeps_tls_and_ignores_the_loopback_addresses_of_another_machi
     peer, credentials = Peer("west", ("west:1",), ("west:2", "127.0.0.1:3")), Credentials.of("p")
     assert addresses_of(peer, Remote("east:1", credentials, Tls())) == ["rediss://west:1", "rediss://west:2"]
     assert addresses_of(peer, Remote("localhost:1", credentials, None)) == ["west:1", "west:2", "127.0.0.1:3"]
+
+
+@pytest.mark.parametrize(
+    ("error", "advice"),
+    [
+        ("WRONGPASS invalid", "masteruser and masterauth"),
+        ("NOAUTH required", "masteruser and masterauth"),
+        ("ERR unknown command 'REDRAFT'", "redraft import"),
+        ("ERR it closed the connection", "rediss://west:1"),
+    ],
+)
+def test_a_failed_login_names_its_remedy(error, advice):
+    world, connection = World(), mock.Mock(call=lambda argv, _, on_done: on_done(CommandError(error)))
+    assert advice in finish(world, Link(world.node, lambda _: connection, Peer("", ("west:1",))).connect()).text

@@ -146,8 +146,11 @@ def test_a_replica_never_gets_a_type_that_it_may_lack(write, reason, remedy, cap
     cluster(write)
     assert (replica.written(), replica.client.closed, {*tool.written()}) == ([], True, {"k"})
     for _ in range(2):
+        cluster.pass_time(6000)
         refused = Follower(cluster, earlier=replica)
         assert (refused.reply, reason in refused.words, reason in caplog.text) == ("-NOMASTERLINK", True, True)
+        assert reason in str(cluster("REDRAFT STANDBY DRAIN 1"))
+        assert b"address=replica:1,state=stopped" in cluster("INFO standby")
         cluster.pass_time(20_000)
     cluster(f"CONFIG SET {remedy}")
     assert Follower(cluster, earlier=replica).names() == ["k"]

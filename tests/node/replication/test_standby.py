@@ -10,6 +10,7 @@ import pytest
 from redraft.keyspace.replication import Role
 from redraft.node.replication.standby.following import Following
 from redraft.node.replication.stream import effect_log, source
+from redraft.node.status.readiness import why_not_ready
 from support.cross_shard import A, B, C, D
 from support.regions import Regions
 
@@ -167,7 +168,8 @@ def test_invalid_requests_change_nothing():
         (west, "FOLLOW west:1 DISCARD", "to this cluster"), (west, "FOLLOW east:1 DISCARD", "standby of this one"),
         (west, "FOLLOW north:1", "unreachable"), (west, "FOLLOW a:b", "HOST:PORT"), (east, "FOLLOW", "syntax"),
         (east, "FOLLOW redis://u:secret@west:1", "masterauth"), (east, "FOLLOW rediss://west:1,west:2", "TLS"),
-        (west, "SWITCHOVER east:1 TIMEOUT 0", "TIMEOUT"),
+        (west, "SWITCHOVER east:1 TIMEOUT 0", "TIMEOUT"), (east, "FENCE", "at the source"),
+        (east, "DRAIN 1", "at the source"), (west, "DRAIN 1", "none is connected"),
     ]:  # fmt: skip
         assert error in str(call(f"REDRAFT STANDBY {words}"))
     assert "syntax" in str(west("REDRAFT STREAM nonsense"))
@@ -240,3 +242,23 @@ def test_a_full_standby_applies_the_deletions_before_a_write_and_says_what_that_
     set_full(False)
     regions.catch_up("east", "west")
     assert east(f"GET {A}") == b"new"
+
+
+@pytest.mark.parametrize("is_promoted", [False, True])
+def test_a_standby_is_loading_until_its_first_copy(is_promoted):
+    regions = Regions(west="one node", east="remote")
+    east = partial(regions.call, "east")
+    regions.is_cut = east("REDRAFT STANDBY FOLLOW west:1") == b"OK"
+    regions.pass_time(100)
+    for line in ("GET k", f"MGET {A} {B}", "DBSIZE", "SCAN 0", "PFCOUNT k", "EVAL return 0", "FT._LIST", "PSYNC ? -1"):
+        assert str(east(line)).startswith("LOADING"), line
+    assert all("first copy" in why_not_ready(each) for each in regions.nodes("east"))
+    assert b"standby_role:standby" in east("INFO everything")
+    if is_promoted:
+        east("REDRAFT STANDBY PROMOTE")
+    else:
+        regions.is_cut = False
+        regions.catch_up("east", "west")
+    assert east("GET k") is None
+    assert not any("first copy" in why_not_ready(each) for each in regions.nodes("east"))
+    assert ("join a Raft cluster" if is_promoted else "standby promote") in str(east("REPLICAOF NO ONE"))

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 
 from redraft.keyspace.replication import Role, encode
-from redraft.node.replication.standby.requests import NOT_EMPTY
+from redraft.node.replication.standby.requests import NOT_THE_SOURCE
 from redraft.node.replication.stream.messages import Describe
 from sim.cluster import Cluster
 from sim.events import MS, SECOND
@@ -117,6 +117,10 @@ class Operator:
     def _insist(self, region: Region, *words: object) -> Script:
         return self._retry(partial(self._call, region, *words))
 
+    def _fence(self, region: Region) -> Script:
+        reply = yield from self._call(region, "STANDBY", "FENCE")
+        return None if str(reply) == NOT_THE_SOURCE else reply
+
     def _read(self, region: Region) -> Script:
         def attempt() -> Script:
             state = yield from self._workload.maybe_read(self.client, region)
@@ -134,7 +138,7 @@ class Operator:
         def attempt() -> Script:
             nonlocal options
             reply = yield from self._call(standby, "STANDBY", "FOLLOW", self._addresses(self._primary), *options)
-            options = ("DISCARD",) if str(reply) == NOT_EMPTY else options  # some faults write keys
+            options = ("DISCARD",) if "DISCARD" in str(reply) else options  # some faults write keys
             return reply
 
         yield from self._retry(attempt)
@@ -212,7 +216,7 @@ class Operator:
         self._accounts.require_complete(new, promoted, complete_ms)
         self._workload.burst()
         yield random.randint(0, 15 * SECOND)
-        yield from self._insist(old, "STANDBY", "FENCE")
+        yield from self._retry(partial(self._fence, old))
         later = yield from self._read(new)
         for write in self._accounts.writes:
             if write.region is old and write.number not in promoted.numbers and not write.is_discarded:

@@ -87,7 +87,7 @@ class Workload:
         if not self.connect(client, region):
             return None
         before, complete_ms = self._seen[region], client.machine.node.replication.status.complete_ms()
-        if self._maybe_error(reply := (yield in_multi([*READS]))[-1], REFUSALS):
+        if self._maybe_error(reply := (yield in_multi([*READS]))[-1], (*REFUSALS, "LOADING")):
             return None
         state = self._seen[region] = self._accounts.check(region.name, reply, before)
         self._accounts.require_acknowledged(region.name, state, region, client.call_ns)
@@ -143,7 +143,7 @@ class Workload:
             commands = in_multi(commands)
         elif len(accounts) > 1:
             commands = [("EVAL", SCRIPT, len(accounts), *[each[1] for each in commands], number)]
-        if code := self._maybe_error(reply := (yield commands)[-1], (*REFUSALS, "READONLY")):
+        if code := self._maybe_error(reply := (yield commands)[-1], (*REFUSALS, "READONLY", "LOADING")):
             write.is_refused = code != "UNKNOWN"
             return
         was_writable = region.writable or region.writable_until_ns >= write.call_ns

@@ -8,13 +8,14 @@ import msgspec
 
 from redraft.errors import CommandError
 from redraft.ids import NodeId
-from redraft.keyspace.replication import Position
+from redraft.keyspace.replication import Position, Role
 from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.replication.coroutines import Future, Task, sleep
 from redraft.node.replication.psync.link import decode_position
 from redraft.node.replication.psync.replicas import Replicas
 from redraft.node.replication.register import Register
+from redraft.node.replication.standby.requests import NOT_THE_SOURCE
 from redraft.node.transport.queries import TIMEOUT_MS, QueryKind
 
 POLL_MS = 50
@@ -27,10 +28,12 @@ class Acknowledged(msgspec.Struct, frozen=True, array_like=True):
     address: str
     offset: int
     position: Position | None
+    refusal: str = ""
+    """Why it is not connected."""
 
 
 _Found = dict[bytes, Acknowledged]
-"""By replication id."""
+"""By replication id, or a refused one by its address."""
 ACKNOWLEDGED = QueryKind("psync.acknowledged", bool, _Found)
 """The question says whether to include the gateways, which have no links to each other."""
 
@@ -46,6 +49,8 @@ class Drain:
 
     async def addresses(self, timeout_ms: int) -> list[bytes]:
         """Wait for all followers, and list those that made it in time. Raises CommandError if none did."""
+        if (await self._register.read()).state.role is Role.STANDBY:
+            raise CommandError(NOT_THE_SOURCE)
         return sorted({each.address.encode() for each in await self._wait(timeout_ms, None)})
 
     async def offset(self, replication_id: bytes, timeout_ms: int) -> int:
@@ -60,13 +65,14 @@ class Drain:
             if layout != (layout := ([each.epoch for each in metadata.shards.values()], [*metadata.moves])):
                 cuts.append((await self._register.read()).position)  # a shard may have gained or lost all its slots
             found = await self._ask([node.id, *metadata.nodes], relays=True)
-            wanted = [each for name, each in found.items() if only in (None, name)]
+            wanted = [each for name, each in found.items() if only in (None, name) and not each.refusal]
             done = [each for each in wanted if each.position and any(map(each.position.has_reached, cuts))]
             is_late = node.monotonic_ms() >= until_ms
             if done and (is_late or len(done) == len(wanted)):
                 return done
             if is_late:
-                raise CommandError(NOT_DRAINED)
+                refusals = [f"{each.address} is refused: {each.refusal}" for each in found.values() if each.refusal]
+                raise CommandError("; ".join([NOT_DRAINED, *(refusals if found else ["none is connected"])]))
             await sleep(node, POLL_MS)
 
     async def _ask(self, nodes: Iterable[NodeId], *, relays: bool) -> _Found:
@@ -81,4 +87,6 @@ class Drain:
                 link.wants_acknowledgement, mark = True, link.acknowledged
                 progress = (mark.offset, decode_position(mark.position)) if mark else (0, None)
                 found[link.history.id if link.history else b""] = Acknowledged(link.address, *progress)
+        for address, reason in self._replicas.stopped.reasons().items():
+            found[address.encode()] = Acknowledged(address, 0, None, reason)
         respond(found)

@@ -18,6 +18,7 @@ from redraft.node.replication.coroutines import Task, sleep
 from redraft.node.replication.psync.handshake import PSYNC2, Handshake
 from redraft.node.replication.psync.histories import Histories, History, Mark
 from redraft.node.replication.psync.link import Link, ReplicaStatus, decode_position
+from redraft.node.replication.stopped import StoppedFollowers
 from redraft.node.replication.stream.full_copy import ClusterCheckpoint, FullCopies
 from redraft.node.replication.stream.source import StreamSource
 from redraft.node.services import NodeServices
@@ -44,6 +45,7 @@ class Replicas:
         self.histories = Histories(node)
         self._handshakes: dict[Session, Handshake] = {}
         self.links: dict[Session, Link] = {}
+        self.stopped = StoppedFollowers(node.monotonic_ms)
         self._tasks: dict[Session, Task[None]] = {}
         self._refused, self._refused_until_ms, self._survey_ms = Requirements(), 0, 0
         self.counts: Counter[str] = Counter()
@@ -82,10 +84,11 @@ class Replicas:
         self._tasks.pop(session, None)
         if self.links.pop(session, None) is None or error is None:
             return
+        reason = error.text.partition(" ")[2]
         if link.refused != Requirements():
+            self.stopped.note(link.address, reason)
             self._refused = link.refused
             self._refused_until_ms = node.monotonic_ms() + REFUSAL_MS + REFUSAL_FACTOR * self._survey_ms
-        reason = error.text.partition(" ")[2]
         if REPLICA in session.flags:
             log.warning("closing the link to replica %s: %s", link.address, reason)
             node.registry.kill(session)
@@ -126,6 +129,7 @@ class Replicas:
     def _accept(self, link: Link, reply: bytes) -> None:
         if link.is_psync:
             link.write(reply)
+        self.stopped.note(link.address, "")
         link.session.flags.add(REPLICA)
         link.session.set_reply_mode(ReplyMode.OFF)
         self._node.registry.unblock(link.session, NO_REPLY)
@@ -160,7 +164,11 @@ class Replicas:
     async def _prepare(self, link: Link, checkpoint: ClusterCheckpoint) -> History:
         node, handshake, began_ms = self._node, link.handshake, self._node.monotonic_ms()
         if began_ms < self._refused_until_ms:
-            handshake.require(node.settings, self._refused)
+            try:
+                handshake.require(node.settings, self._refused)
+            except CommandError as error:
+                self.stopped.note(link.address, error.text.removeprefix("ERR "))
+                raise
         position = await checkpoint.take()
         needed = await checkpoint.requirements() if handshake.parts.keys else Requirements()
         self._survey_ms = node.monotonic_ms() - began_ms

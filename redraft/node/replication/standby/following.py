@@ -117,7 +117,7 @@ class Following:
         self._users.check((await self._link.ask(Describe(), Description)).users.definitions)
         log.info("standby: copying all data from %s", self._link.address)
         self._progress.copied_bytes = self._progress.complete_ms = 0
-        chunks = await self._link.ask(Copy(is_first=True), Chunks)
+        chunks = await self._link.ask(Copy(is_first=True, is_full=self._progress.is_full), Chunks)
         await self._write(staging=0)  # drops an earlier attempt
         await self._write(staging=self._node.settings.databases)
         while chunks.end is None:
@@ -144,7 +144,7 @@ class Following:
     def _request(self, position: Position) -> Read:
         if self._stepwise_until is not None and position.has_reached(self._stepwise_until, trusts_clocks=True):
             self._stepwise_until = None
-        return Read(position, self._progress.is_full or self._stepwise_until is not None)
+        return Read(position, self._progress.is_full or self._stepwise_until is not None, self._progress.is_full)
 
     async def _stream(self, position: Position) -> None:
         """Apply batches up to a new fence, while fetching the next ones."""

@@ -83,7 +83,7 @@ class Link:
             try:
                 await self._log_in()
             except CommandError as error:
-                errors[self.address] = error.text
+                errors[self.address] = self._with_advice(error.text)
                 self.close()
             else:
                 return self.identity
@@ -134,6 +134,18 @@ class Link:
                 raise
             self.close()
             raise CommandError(f"ERR {self.address}: {error.text.removeprefix('ERR ')}") from None
+
+    def _with_advice(self, failure: str) -> str:
+        """Add the likely remedy to the error of a login."""
+        if any(f": {code} " in failure for code in ("WRONGPASS", "NOAUTH", "NOPERM", "AUTH")):
+            advice = "check masteruser and masterauth at the cluster that connects to it"
+        elif "unknown command" in failure:
+            failure, advice = f"ERR {self.address} is not a redraft node", "to copy from Redis, use redraft import"
+        elif not self.address.startswith(TLS_SCHEME) and ("closed the connection" in failure or "reset" in failure):
+            advice = f"if that is a tls-port, name it as {TLS_SCHEME}{self.address}"
+        else:
+            return failure
+        return f"{failure.removesuffix('.')}; {advice}"
 
     def close(self) -> None:
         """Disconnect. Call this also after cancelling a request."""

@@ -6,6 +6,7 @@ import logging
 from contextlib import closing
 from typing import Any
 
+from redraft.commands.errors import printable
 from redraft.errors import CommandError
 from redraft.keyspace.replication import Peer, ReplicationState, Role
 from redraft.node.base.state import NodeState, ShardState
@@ -19,7 +20,12 @@ from redraft.node.replication.users import UserCopier
 
 log = logging.getLogger("redraft.replication")
 
-NOT_EMPTY = "ERR this cluster has data, which following would replace: see redraft standby rejoin"
+NOT_EMPTY = (
+    "ERR this cluster has data, which following would replace. Check that the two clusters' addresses are not swapped; "
+    "then use --discard (DISCARD), or redraft standby rejoin for a former source"
+)
+NOT_THE_SOURCE = "ERR this cluster is a standby, whose source may still accept writes: run this at the source"
+MAX_NAMED_USERS = 10
 _UNLINKED: dict[str, Any] = {"peer": None, "staging": 0, "fence": 0, "accepted": 0, "needs_copy": False}
 
 
@@ -29,14 +35,14 @@ class RoleRequests:
     def __init__(self, node: NodeState[ShardState], register: Register, driver: Driver, users: UserCopier) -> None:
         self._node, self._register, self._driver, self._users = node, register, driver, users
 
-    async def _describe(self, addresses: tuple[str, ...]) -> tuple[Peer, ReplicationState]:
+    async def _describe(self, addresses: tuple[str, ...]) -> tuple[Peer, Description]:
         with closing(Link(self._node, self._driver.dial, Peer("", addresses))) as link:
             own = await self._register.identify()
             if (identity := await link.connect()).cluster == own:
                 raise CommandError(f"ERR {link.address} belongs to this cluster")
             require_compatible(self._node, identity, "the other cluster", "this one")
             self._users.check((other := await link.ask(Describe(), Description)).users.definitions)
-            return link.with_members(identity), other.state
+            return link.with_members(identity), other
 
     async def follow(self, addresses: tuple[str, ...], *, discards: bool) -> None:
         """Become a standby, or change the addresses of the source."""
@@ -48,8 +54,14 @@ class RoleRequests:
                 linked |= {"accepted": 0, "fence": 0}
             await register.update(lambda state: linked if follows(state, peer.cluster) else None)
             return
-        if follows(source, await register.identify()):
+        if follows(source.state, await register.identify()):
             raise CommandError("ERR that cluster is a standby of this one: see redraft standby switchover")
+        if is_empty and not discards and (deleted := self._users.deleted_by(source.users.definitions)):
+            names = ", ".join(map(printable, deleted[:MAX_NAMED_USERS])) + ", ..." * (len(deleted) > MAX_NAMED_USERS)
+            raise CommandError(
+                f"ERR following would delete the users that only this cluster has ({names}): create them at the "
+                "source, or use --discard (DISCARD)"
+            )
         if is_empty and not discards and state.role is Role.PRIMARY:  # a write may have followed the check
             state = await register.write(state, role=Role.FENCED, **_UNLINKED)
             if not (is_empty := (await register.read()).is_empty):
@@ -76,7 +88,9 @@ class RoleRequests:
         """Refuse writes until `promote` or `follow`."""
 
         def edit(state: ReplicationState) -> dict[str, Any] | None:
-            return None if state.role is Role.STANDBY else _UNLINKED | {"role": Role.FENCED}
+            if state.role is Role.STANDBY:
+                raise CommandError(NOT_THE_SOURCE)
+            return _UNLINKED | {"role": Role.FENCED}
 
         await self._register.update(edit)
 
@@ -87,9 +101,13 @@ class RoleRequests:
         def edit(state: ReplicationState) -> dict[str, Any] | None:
             if state.peer is not None and state.peer.cluster == peer.cluster:
                 return None
+            if state.role is Role.FENCED and state.peer is None:
+                raise CommandError(
+                    "ERR the source is fenced: lift that first, with redraft standby promote --force there"
+                )
             if state.role is not Role.PRIMARY or state.peer is not None:
                 raise CommandError("ERR this cluster is not the primary, or another switchover is in progress")
-            if not follows(standby, own):
+            if not follows(standby.state, own):
                 raise CommandError("ERR that cluster is not a standby of this one")
             return {
                 "peer": peer,

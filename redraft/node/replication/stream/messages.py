@@ -40,6 +40,8 @@ class Read(_Request, frozen=True):
     position: Position
     is_stepwise: bool = False
     """Asks for the smallest batches, for a standby that cannot apply a write together with those after it."""
+    is_full: bool = False
+    """Whether the standby lacked room at its last attempt, for the source's reports."""
 
 
 class Changes(msgspec.Struct, frozen=True, array_like=True):
@@ -56,6 +58,8 @@ class Copy(_Request, frozen=True):
     """Gets the next `Chunks` of the connection's full copy."""
 
     is_first: bool
+    is_full: bool = False
+    """Whether the standby lacked room at its last attempt, for the source's reports."""
 
 
 class Chunks(msgspec.Struct, frozen=True, array_like=True):

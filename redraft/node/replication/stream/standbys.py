@@ -8,6 +8,7 @@ from redraft.errors import CommandError
 from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.replication.register import Register
+from redraft.node.replication.stopped import StoppedFollowers
 from redraft.node.replication.stream.full_copy import FullCopies, FullCopy
 from redraft.node.replication.stream.messages import (
     Changes,
@@ -26,6 +27,9 @@ from redraft.node.replication.users import UserCopier
 from redraft.node.sessions.session import Session
 
 MAX_BATCHES = 64
+NO_ROOM = "it lacks memory or disk space; see redraft standby status there"
+NO_ROOM_FOR_COPY_MS = 45_000
+"""Longer than a standby's pause between two copies."""
 
 
 @dataclass(slots=True)
@@ -35,6 +39,7 @@ class Standby:
     reader: Reader | None = None
     copy: FullCopy | None = None
     users_index: int = -1
+    is_full: bool = False
     complete_ms: int = 0
     lag_bytes: int = 0
     """These two describe what it has received."""
@@ -53,6 +58,8 @@ class Standbys:
     ) -> None:
         self._node, self._register, self._source, self._copies, self._users = node, register, source, copies, users
         self.connected: dict[Session, Standby] = {}
+        self.stopped = StoppedFollowers(node.monotonic_ms)
+        """By host, since each attempt has another port."""
 
     def forget(self, session: Session) -> None:
         """Release a connection's state."""
@@ -66,7 +73,11 @@ class Standbys:
                 reading = await self._register.read()
                 return Description(reading.state, reading.position, self._users.current())
             case Read():
-                return await self._read(self.connected.setdefault(session, Standby()), request)
+                standby = self.connected.setdefault(session, Standby())
+                if request.is_full or standby.is_full:
+                    self.stopped.note(session.host, NO_ROOM if request.is_full else "")
+                standby.is_full = request.is_full
+                return await self._read(standby, request)
             case Copy():
                 return await self._copy(session, request)
         return await self._identity()
@@ -93,9 +104,12 @@ class Standbys:
     async def _copy(self, session: Session, request: Copy) -> Chunks:
         if request.is_first:
             self.forget(session)
-            self.connected[session] = Standby(copy=self._copies.for_standby())
+            self.connected[session] = Standby(copy=self._copies.for_standby(), is_full=request.is_full)
+            if request.is_full:
+                self.stopped.note(session.host, NO_ROOM, NO_ROOM_FOR_COPY_MS)
         if (standby := self.connected.get(session)) is None or standby.copy is None:
             raise CommandError("ERR this connection has no full copy in progress")
         if (chunks := await standby.copy.read()).end is not None:
             self.forget(session)
+            self.connected[session] = Standby(is_full=standby.is_full)
         return chunks
