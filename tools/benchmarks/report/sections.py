@@ -108,6 +108,9 @@ SECTIONS = {
     "large-search": Section(
         6, tables.large_search, ["bench search --only=large,indexing,approximate"], "--documents=2000"
     ),
+    "standby": Section(
+        5, tables.standby, ["bench standby", "bench standby --pipeline=16"], "--nodes=1 --rounds=1 --seconds=0.2"
+    ),
     "moves": Section(
         1.5, tables.moves, ["bench moves --half-load-mb=30 --split-mb=200"], "--half-load-mb=1 --split-mb=2"
     ),

@@ -270,6 +270,18 @@ def large_search(found: Json) -> str:
     return _table(["Measurement", "Result"], [[name[0].upper() + name[1:], value] for name, value in found.items()])
 
 
+def standby(single: Json, pipelined: Json) -> str:
+    labels = {
+        "offered_requests_per_s": "Requests/s, offered",
+        "followed_requests_per_s": "Requests/s, completed",
+        "cpu_ratio": "The source's CPU time, relative to one without a standby",
+        "lag_p50_s": "Lag, median, s",
+        "lag_max_s": "Lag, maximum, s",
+    }
+    rows = [[label, single[name], pipelined[name]] for name, label in labels.items()]
+    return _table(["Measurement", "One SET", "16 SETs"], rows)
+
+
 def moves(found: Json) -> str:
     rows = [
         [f"{name.title()}, idle", found[f"{name}_mb"] / found[f"{name}_s"], found[f"{name}_pause_ms"]]
