@@ -99,7 +99,7 @@ def logged(parts: list[Part], selected: int) -> tuple[bytes, int, int]:
                 database = effects[0].database
                 fragments.append(entry.select(database))
                 count += 1
-            fragment, size = _run(effects)
+            fragment, size = _run(effects) if len(effects) > 1 else (entry.pack(tuple(effects[0].argv)), 1)
             fragments.append(fragment)
             calls += size
             continue
@@ -123,8 +123,6 @@ def logged(parts: list[Part], selected: int) -> tuple[bytes, int, int]:
 
 
 def _run(effects: list[Effect]) -> tuple[bytes, int]:
-    if len(effects) == 1:
-        return entry.pack(tuple(effects[0].argv)), 1
     argvs, joined = [*map(_ARGV, effects)], effects[0].command.joined
     if joined is not None and (call := joined.maybe_call(argvs)) is not None:
         return entry.pack(call), 1

@@ -610,7 +610,8 @@ class Speculator:
         context, undo, database = self._context, self._undo, self.database
         touches, draws = undo.touches, context.draws
         was_reshaped = not command.first_key and undo.is_reshaped  # a second SWAPDB can restore the shape
-        context.select(database)
+        if database != context.database or context.db is not context.keyspace.databases.get(database):
+            context.select(database)
         size = 0
         try:
             if self._executor.interceptor is not None and is_fenced(command):

@@ -106,7 +106,7 @@ class Speculation:
 
     def _follow_grants(self, changed: set[int]) -> None:
         """Advance the time, and void the probes that the new grants may have outdated."""
-        time_ms = max([self.time_ms, *(grant.time_ms for grant in self._locks.grants.values())])
+        time_ms = max([self.time_ms, *[grant.time_ms for grant in self._locks.grants.values()]])
         for shard, remote in self._remote.items():
             if shard in changed or time_ms != self.time_ms:
                 remote.restart(time_ms)

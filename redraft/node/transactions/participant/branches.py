@@ -198,6 +198,9 @@ class Branches:
         awaited = self._locks.waiter_keys.awaited()
         if awaited and not granted.keys.is_whole:
             awaited = awaited & granted.keys.writes
+        watches = {}
+        for number in request.watchers:
+            watches[number] = self._watch_state(branch.sender, request, number, time_ms)
         grant = Granted(
             shard.group,
             request.ticket,
@@ -206,7 +209,7 @@ class Branches:
             time_ms,
             logged_slots(self._node.slot_map, shard),
             quota.refusal if quota.is_full() else "",
-            {number: self._watch_state(branch.sender, request, number, time_ms) for number in request.watchers},
+            watches,
             self._node.policy.min_replicas.refuses(shard),
             branch.mark,
             granted.denied,
