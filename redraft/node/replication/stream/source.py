@@ -101,6 +101,8 @@ class StreamSource:
         for poll in range(CONFIRM_POLLS):
             for each in waiting:
                 each.activate(reads_time=False)
+                if each.leadership.is_lost():  # `is_ready_leader` follows later in this tick
+                    continue
                 if each.is_ready_leader and (each.leadership.permit() or each.reads.confirmed_as_of > asked_at):
                     found.add(each.shard.group)
                 elif each.is_ready_leader and not poll:
