@@ -21,7 +21,7 @@ from redraft.node.node import Node
 from redraft.node.shards.ready_loop import Persist
 from redraft.node.status.cluster_activity import ClusterActivity
 from redraft.node.status.history import History
-from redraft.node.status.readiness import why_not_ready
+from redraft.node.status.readiness import node_problem
 from redraft.raft.messages import Position
 from redraft.server.base_app import COLLECT_EVERY, BaseApp, fit_to_process, open_http
 from redraft.server.loop.peer_dialer import maintain_links
@@ -102,7 +102,7 @@ class GatewayApp(BaseApp):
             start(partial(maintain_links, node, reactor))
             start(partial(self._follow_seeds, node, reactor))
             with trio.move_on_after(LINK_WAIT_SECONDS):
-                while why_not_ready(node) or node.startup_gate.is_closed:
+                while node_problem(node) or node.startup_gate.is_closed:
                     await reactor.pause(0)
             if node.shutdown_requested is None and self._failure is None:
                 if http is not None:

@@ -25,7 +25,7 @@ from redraft.node.sessions.session import NO_REPLY
 from redraft.node.status.cluster_view import gather_report, gather_view, visible_keys
 from redraft.node.status.members import member_statuses
 from redraft.node.status.raft_summary import raft_summary
-from redraft.node.status.readiness import indexing_problem, reaches_leader, why_gateway_serves_nothing, why_not_ready
+from redraft.node.status.readiness import indexing_problem, node_problem, reaches_leader, why_gateway_serves_nothing
 from redraft.node.status.transactions import oldest_undecided_ms
 from redraft.node.transport.handshake import join_proof
 from redraft.node.users.node_logins import NODE_USER
@@ -372,7 +372,7 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"disk-full", int(node.disk.is_full)),
             (b"out-of-memory", int(node.is_memory_full)),
             *([(b"indexing-problem", problem.encode())] if (problem := indexing_problem(node)) else []),
-            *([(b"gateway-problem", why_not_ready(node).encode())] if node.is_gateway else []),
+            *([(b"gateway-problem", node_problem(node).encode())] if node.is_gateway else []),
             *([(b"gateway-outage", why_gateway_serves_nothing(node).encode())] if node.is_gateway else []),
         ]
     )

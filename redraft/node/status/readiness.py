@@ -52,7 +52,7 @@ class PartialReadiness:
         if self._node.is_gateway:
             return why_gateway_serves_nothing(self._node)
         may_lack_shards = not self._needs_all_shards or (self._node.server.was_ready and self._lacks_only_lost_shards())
-        reason = why_not_ready(self._node, ignore_leaderless=may_lack_shards and self._serves_some())
+        reason = node_problem(self._node, ignore_leaderless=may_lack_shards and self._serves_some())
         if not reason and not self._has_succeeded:
             self._needs_all_shards, self._has_succeeded = False, True
             self._node.server.record_ready()
@@ -74,12 +74,18 @@ class PartialReadiness:
 
 
 def why_gateway_serves_nothing(node: Node) -> str:
-    """Like `why_not_ready`, but one shard suffices. A gateway has no replicas that an update would have to wait for."""
-    return why_not_ready(node, ignore_leaderless=any(reaches_leader(node, each) for each in node.listed_shards()))
+    """Like `node_problem`, but one shard suffices. A gateway has no replicas that an update would have to wait for."""
+    return node_problem(node, ignore_leaderless=any(reaches_leader(node, each) for each in node.listed_shards()))
 
 
-def why_not_ready(node: Node, *, ignore_leaderless: bool = False) -> str:
+def why_not_ready(node: Node) -> str:
     """Return the reason why the node is not ready, or an empty string if it is."""
+    awaits_copy = node.replication.status.state.awaits_first_copy
+    return node_problem(node) or ("the standby's first copy is not complete" if awaits_copy else "")
+
+
+def node_problem(node: Node, *, ignore_leaderless: bool = False) -> str:
+    """Like `why_not_ready`, but ignores a standby's first copy, which may need a rolling update to finish."""
     if node.shutdown_requested is not None:
         return "the node is shutting down"
     if node.loading:
@@ -90,8 +96,6 @@ def why_not_ready(node: Node, *, ignore_leaderless: bool = False) -> str:
         return "the node is waiting for the other initial members"
     if node.network.state_loss.is_amnesiac(node.id):
         return "the node lost acknowledged Raft state and is catching up"
-    if node.replication.status.state.awaits_first_copy:
-        return "the standby's first copy is not complete"
     affected: dict[tuple[str, str], list[GroupId]] = {}
     for shard_ctx in node.listed_shards():
         if problem := _shard_problem(node, shard_ctx):

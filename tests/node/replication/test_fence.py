@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.commands.errors import READ_ONLY, UNBLOCKED_BY_CHANGE
-from redraft.keyspace.replication import Role
+from redraft.keyspace.replication import Peer, Role
 from redraft.node.replication.coroutines import Task
 from support.cross_shard import LAYOUTS, run, sharded_fleet, start
 from support.effects import LIBRARY, apply, contents_of, state_of
@@ -169,6 +169,16 @@ def test_a_node_that_has_missed_the_promotion_accepts_writes_when_it_reconnects(
         fleet.link(gateway, member)
     fleet.pass_time(200)
     assert say(fleet, client, "INCR a") == [1]
+
+
+def test_a_gateway_reports_no_lost_leader_during_the_first_copy():
+    fleet = GatewayFleet(FourShardWorld)
+    apply(fleet, role=Role.STANDBY, peer=Peer("west", ("west:1",)), linked_as="another cluster")
+    client = fleet.add_gateway().connect()
+    fleet.pass_time(200)
+    refusal, status = say(fleet, client, "GET a", "REDRAFT STATUS")
+    assert str(refusal).startswith("LOADING")
+    assert [status[status.index(each) + 1] for each in (b"gateway-problem", b"gateway-outage")] == [b"", b""]
 
 
 def test_a_script_catches_the_refusal_in_any_number_of_shards(fleet):

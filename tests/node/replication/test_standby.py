@@ -10,7 +10,7 @@ import pytest
 from redraft.keyspace.replication import Role
 from redraft.node.replication.standby.following import Following
 from redraft.node.replication.stream import effect_log, source
-from redraft.node.status.readiness import why_not_ready
+from redraft.node.status.readiness import PartialReadiness, why_not_ready
 from support.cross_shard import A, B, C, D
 from support.regions import Regions
 
@@ -262,3 +262,14 @@ def test_a_standby_is_loading_until_its_first_copy(is_promoted):
     assert east("GET k") is None
     assert not any("first copy" in why_not_ready(each) for each in regions.nodes("east"))
     assert ("join a Raft cluster" if is_promoted else "standby promote") in str(east("REPLICAOF NO ONE"))
+
+
+def test_a_first_copy_that_cannot_finish_does_not_halt_a_rolling_update():
+    regions = Regions(west="one node", east="one node")
+    regions.is_cut = regions.call("east", "REDRAFT STANDBY FOLLOW west:1") == b"OK"
+    regions.pass_time(100)
+    regions.fleets["east"].kill(1)
+    regions.fleets["east"].start(1)
+    [node] = regions.nodes("east")
+    regions.until(lambda: "first copy" in why_not_ready(node))
+    assert PartialReadiness(node).probe() == ""
