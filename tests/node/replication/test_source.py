@@ -14,5 +14,6 @@ def test_a_leader_that_was_deposed_in_this_tick_confirms_nothing():
     assert node.shards[0].is_ready_leader
     confirming = node.replication.source._confirmed(SimpleNamespace(points={node.shards[0].shard.group: None}))
     task = Task(node, confirming)
+    task._step()
     fleet.pass_time(100)
     assert task.result == set()
