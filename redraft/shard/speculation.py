@@ -245,7 +245,7 @@ class Speculator:
         executor = self._executor
         if executor.keyspace is not self._apply_executor.keyspace:
             executor.install_keyspace(self._apply_executor.keyspace)
-        executor.interceptor = self._apply_executor.fence
+        executor.interceptor = executor.fence = self._apply_executor.fence
         own, real = self._reading, self._apply_executor.read_context
         own.scripts = self.services
         own.redis_version, own.extends_replies, own.has_redis_8_formats, own.key_cursors = _READ_SETTINGS(real)

@@ -273,3 +273,13 @@ def test_a_first_copy_that_cannot_finish_does_not_halt_a_rolling_update():
     [node] = regions.nodes("east")
     regions.until(lambda: "first copy" in why_not_ready(node))
     assert PartialReadiness(node).probe() == ""
+
+
+def test_replicas_that_started_behind_a_fence_speculate_without_it_after_a_promotion():
+    regions = Regions(west="replicated")
+    assert regions.call("west", "REDRAFT STANDBY FENCE") == b"OK"
+    for shard in [each.shard for node in regions.nodes() for each in node.shards]:
+        shard.speculator._executor.install_keyspace(shard.keyspace)
+    regions.call("west", "REDRAFT STANDBY PROMOTE")
+    regions.pass_time(1000)
+    assert regions.call("west", "MULTI", f"INCR {A}", f"INCR {A}", f"INCR {B}", "EXEC") == [1, 2, 1]
