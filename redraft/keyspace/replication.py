@@ -39,6 +39,8 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     """The migrations whose slots have no owner."""
     fence: int = 0
     """The source's `fence`, if it is fenced here."""
+    given: frozenset[int] = frozenset()
+    """The `sealed` migrations that their sources have since committed."""
 
     def has_reached(self, cut: Position, *, trusts_clocks: bool = False) -> bool:
         """Whether it is known to be at or after a cut. If a shard has slots in only one of them, only their times can

@@ -11,7 +11,7 @@ from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace.replication import Effects, Point, Position
 from redraft.node.replication.stream import merge
-from redraft.node.replication.stream.records import Page, Record, Step
+from redraft.node.replication.stream.records import MoveStep, Page, Record, Step
 
 SHARDS = (1, 2, 3)
 START = Position("", dict.fromkeys(SHARDS, Point(0, 1)), 0)
@@ -21,6 +21,7 @@ def history(random, skew):
     """The logs of concurrent operations with key locks, and the commits with their keys, in their real order."""
     logs, offsets, clock = {each: [] for each in SHARDS}, {each: random.randint(0, skew) for each in SHARDS}, count(1)
     owners, locked, commits = {key: random.choice(SHARDS) for key in range(12)}, set(), {}
+    retried = {}
 
     def log(shard, number=None, **fields):
         effects = None if number is None else Effects([b"%d " % number])
@@ -30,10 +31,20 @@ def history(random, skew):
         shards, kind = tuple({owners[each] for each in keys}), random.choice(["move", "local", "abort", *"222"])
         part = {"transaction": number, "shards": shards}
         if kind == "move":
-            log(owners[keys[0]], seals=(number,))
+            source = owners[keys[0]]
+            move = retried.pop(keys[0], number)
+            log(source, moves=((move, MoveStep.SEAL),))
             yield True
-            log(owner := random.choice(SHARDS), takes=(number,))
-            owners[keys[0]] = owner
+            if (owner := random.choice(SHARDS)) == source:
+                log(source, moves=((move, MoveStep.UNSEAL),))
+                retried[keys[0]] = move
+            else:
+                log(owner, moves=((move, MoveStep.OWN),))
+                owners[keys[0]] = owner
+                locked.difference_update(keys)
+                keys = []
+                yield True
+                log(source, moves=((move, MoveStep.GIVE),))
         elif len(shards) == 1 or kind == "local":
             commits[number] = keys, len(shards)
             for each in shards:
@@ -79,7 +90,7 @@ def batches(random, logs, max_records):
         batch, _ = merged.take()
         yield [*map(int, batch.commands.split())]
         if all(point.log_index == len(logs[shard]) for shard, point in batch.position.points.items()):
-            assert batch.position.ahead == batch.position.sealed == set()
+            assert batch.position.ahead == batch.position.sealed == batch.position.given == set()
             return
         merged = merge.Merge(batch.position) if random.random() < 0.05 else merged
     raise AssertionError("the merge is stuck")

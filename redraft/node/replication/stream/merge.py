@@ -5,7 +5,8 @@ Three rules hold whatever the clocks say:
 * A shard's records keep their order, except that a COMMIT may move up to its PREPARE. Its keys were locked in between.
 * The parts of a transaction come together, after all its PREPAREs. Those preceded every COMMIT in real time, so the
   dependencies have no cycle, although shards may log their COMMITs in different orders.
-* A shard takes slots only after their previous owner has sealed them.
+* A shard takes slots only after their previous owner has sealed them for the last time. A migration may seal and
+  unseal them repeatedly, and only the source's GIVE tells which seal was the last.
 
 Otherwise the earliest record comes first, and a transaction has the time of its last PREPARE. A write thus follows
 those that were acknowledged before it began, unless the leaders' clocks differ by more than the time between them.
@@ -20,7 +21,7 @@ from math import inf
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace.replication import NEW_SHARD, Needs, Point, Position
-from redraft.node.replication.stream.records import GONE, RECORD_BYTES, Batch, Page, Record, Step
+from redraft.node.replication.stream.records import GONE, RECORD_BYTES, Batch, MoveStep, Page, Record, Step
 
 BATCH_BYTES = 128 << 10
 _COMMITS = (Step.COMMIT, Step.ONE_PHASE)
@@ -77,7 +78,7 @@ class Merge:
 
     def __init__(self, position: Position) -> None:
         self._cluster, self._complete_ms, self._fence = position.cluster, position.complete_ms, position.fence
-        self._ahead, self._sealed = {*position.ahead}, {*position.sealed}
+        self._ahead, self._sealed, self._given = {*position.ahead}, {*position.sealed}, {*position.given}
         self.feeds = {shard: Feed(shard, point) for shard, point in sorted(position.points.items())}
         self.overflowing: set[Feed] = set()
         """The feeds that must get more records although they are full."""
@@ -108,12 +109,21 @@ class Merge:
                 self._ahead.add((shard, part.log_index))
                 self._fence = self._fence if part.fence is None else part.fence
             self._ahead.discard((feed.shard, feed.pop().log_index))
-            if record.seals or record.takes:
-                self._sealed = self._sealed.difference(record.takes).union(record.seals)
+            for move, step in record.moves:
+                self._pass_move(move, step)
             if joined and not record.step and (plain := self._pop_plain(max_bytes - size, commands)):
                 size, last_us = size + plain[0], plain[1]
         times_ms = (first_us // 1000, last_us // 1000) if commands else ()
         return Batch(b"".join(commands), needs, self._position(), times_ms), size >= max_bytes
+
+    def _pass_move(self, move: int, step: MoveStep) -> None:
+        if step is MoveStep.SEAL:
+            self._sealed.add(move)
+        elif step is not MoveStep.GIVE:
+            self._sealed.discard(move)
+            self._given.discard(move)
+        elif move in self._sealed:
+            self._given.add(move)
 
     def _pop_plain(self, max_bytes: int, commands: list[bytes]) -> tuple[int, int] | None:
         """Append the next records while they only change keys of one shard, and so are ordered by time alone. Returns
@@ -154,7 +164,7 @@ class Merge:
             self._complete_ms = max(self._complete_ms, min(times_us, default=0) // 1000)
         points = {each.shard: each.passed if each.records else each.fetched for each in feeds}
         ahead, sealed = frozenset(self._ahead), frozenset(self._sealed)
-        return Position(self._cluster, points, self._complete_ms, ahead, sealed, self._fence)
+        return Position(self._cluster, points, self._complete_ms, ahead, sealed, self._fence, frozenset(self._given))
 
     def _maybe_next(self) -> Feed | None:
         """The feed whose first record comes next, unless more must be fetched first."""
@@ -178,14 +188,16 @@ class Merge:
         if not feed.records or feed in visited:
             return None
         record = feed.records[0][0]
-        if not (record.step or record.takes) or (feed.shard, record.log_index) in self._ahead:
+        if not (record.step or record.moves) or (feed.shard, record.log_index) in self._ahead:
             return feed
         visited.append(feed)
-        if moves := {*record.takes} - self._sealed:
-            for each in self.feeds.values():
-                if any(not moves.isdisjoint(own.seals) for own, _ in each.records):
-                    return self._maybe_ready(each, visited)
-            return self._maybe_room([each for each in self.feeds.values() if each is not feed], visited)
+        for move in [move for move, step in record.moves if step is MoveStep.OWN and move not in self._given]:
+            others = [each for each in self.feeds.values() if each is not feed]
+            steps = ((each, step) for each in others for own, _ in each.records for n, step in own.moves if n == move)
+            if (following := next(steps, None)) is None:
+                return self._maybe_room(others, visited)
+            if following[1] is not MoveStep.GIVE:
+                return self._maybe_ready(following[0], visited)
         number, feeds = record.transaction, [*map(self.feed, record.shards)]
         if record.step is Step.PREPARE:
             if any(number in each.prepared for each in feeds if each is not feed):

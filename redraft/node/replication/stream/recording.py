@@ -10,7 +10,7 @@ from redraft.keyspace.transactions import Ledger
 from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
 from redraft.node.replication.stream.effect_log import EffectLog
-from redraft.node.replication.stream.records import Record, Step
+from redraft.node.replication.stream.records import MoveStep, Record, Step
 from redraft.node.shards.context import ShardContext
 from redraft.shard.shard import Shard
 
@@ -75,9 +75,9 @@ class Recording:
         if keyspace.ownership is not self._ownership and keyspace.ownership is not None:
             self._note_migrations(record, keyspace.ownership)
         if effects is not None and len(effects.pieces) > 1:
-            record.slots = 0 if record.seals or record.takes else len(self._node.slot_map.slots_by_log(shard))
+            record.slots = 0 if record.moves else len(self._node.slot_map.slots_by_log(shard))
         if had_slots or self._has_slots:
-            is_kept = effects or record.step or record.seals or record.takes or had_slots != self._has_slots
+            is_kept = effects or record.step or record.moves or had_slots != self._has_slots
             point = Point(applied.index, applied.term)
             self._effects.append(shard.group, point, record if is_kept or record.fence is not None else None, steps)
 
@@ -99,12 +99,11 @@ class Recording:
     def _note_migrations(self, record: Record, new: Ownership) -> None:
         old, self._ownership = self._ownership or _NEVER_MIGRATED, new
         owned = [{move for move, each in own.coming.items() if each.is_owned} for own in (old, new)]
-        returned = [
-            move
-            for move, each in old.leaving.items()
-            if not each.is_transferred and move not in new.leaving and new.owns(each.slots[0][0])
-        ]
-        record.seals = tuple(move for move in new.leaving if move not in old.leaving)
-        record.takes = (*sorted(owned[1] - owned[0]), *returned)
+        moves = [(move, MoveStep.SEAL) for move in new.leaving if move not in old.leaving]
+        for move, each in (old.leaving | new.leaving).items():
+            was_given = move in old.leaving and old.leaving[move].is_transferred
+            if not was_given and (each.is_transferred or move not in new.leaving):
+                moves.append((move, MoveStep.UNSEAL if each.slots and new.owns(each.slots[0][0]) else MoveStep.GIVE))
+        record.moves = (*moves, *[(move, MoveStep.OWN) for move in sorted(owned[1] - owned[0])])
         record.last_epoch = new.epoch if self._has_slots and not has_slots(new) else 0
         self._has_slots = has_slots(new)

@@ -18,6 +18,12 @@ class Step(enum.IntEnum):
     NONE, PREPARE, ABORT, COMMIT, ONE_PHASE = range(5)
 
 
+class MoveStep(enum.IntEnum):
+    """An entry's part in a migration (`keyspace.ownership`)."""
+
+    SEAL, UNSEAL, GIVE, OWN = range(4)
+
+
 class Record(msgspec.Struct, array_like=True, gc=False, omit_defaults=True):
     """An entry that has effects, or constrains the order of others. Replicas may express its effects differently."""
 
@@ -32,10 +38,8 @@ class Record(msgspec.Struct, array_like=True, gc=False, omit_defaults=True):
     """Those of its transaction."""
     slots: int = 0
     """If it flushes or swaps databases, how many slots its shard has."""
-    seals: tuple[int, ...] = ()
-    """The migrations whose slots it gives up."""
-    takes: tuple[int, ...] = ()
-    """Those whose slots it takes, or takes back."""
+    moves: tuple[tuple[int, MoveStep], ...] = ()
+    """Its steps of migrations, each after the migration's number."""
     last_epoch: int = 0
     """The shard's epoch, if it has now handed over its last slots."""
     fence: int | None = None
@@ -48,7 +52,7 @@ class Record(msgspec.Struct, array_like=True, gc=False, omit_defaults=True):
 
     def maybe_plain(self) -> bytes | None:
         """Its commands, if a follower and the merge need to know nothing else."""
-        if (effects := self.effects) is None or self.step or self.seals or self.takes or self.fence is not None:
+        if (effects := self.effects) is None or self.step or self.moves or self.fence is not None:
             return None
         return None if effects.needs or effects.library or len(effects.pieces) > 1 else effects.pieces[0]
 
