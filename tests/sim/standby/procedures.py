@@ -12,7 +12,9 @@ from typing import Any
 
 from redraft.keyspace.replication import Role, encode
 from redraft.node.replication.standby.requests import NOT_THE_SOURCE
+from redraft.node.replication.stream import reader
 from redraft.node.replication.stream.messages import Describe
+from redraft.node.replication.stream.reader import ROUND_BYTES
 from sim.cluster import Cluster
 from sim.events import MS, SECOND
 from sim.invariants import InvariantError, require
@@ -97,7 +99,10 @@ class Operator:
                     run.chaos.heal()  # a shutdown may have ended since
                 if run.upgrade is not None:
                     run.upgrade.stop()
+            position = self._primary.other.state.position
             yield POLL_NS
+            if self._events.now_ns > calm_ns + RECOVERY_NS // 4 and self._primary.other.state.position != position:
+                reader.ROUND_BYTES = ROUND_BYTES  # it advances, but one record per round trip can be too slow
         for cluster in calmed:
             cluster.is_calm, self._links.is_calm = False, self.is_stopped
         return result
