@@ -35,8 +35,8 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     """All writes that were acknowledged before this time precede it, by the source's clocks."""
     ahead: frozenset[tuple[int, int]] = frozenset()
     """The shards and indexes of later COMMIT entries that precede it too."""
-    sealed: frozenset[int] = frozenset()
-    """The migrations whose slots have no owner."""
+    sealed: dict[int, int] = {}
+    """The migrations whose slots have no owner, each with its source shard."""
     fence: int = 0
     """The source's `fence`, if it is fenced here."""
     given: frozenset[int] = frozenset()

@@ -90,7 +90,7 @@ def batches(random, logs, max_records):
         batch, _ = merged.take()
         yield [*map(int, batch.commands.split())]
         if all(point.log_index == len(logs[shard]) for shard, point in batch.position.points.items()):
-            assert batch.position.ahead == batch.position.sealed == batch.position.given == set()
+            assert batch.position.ahead == {*batch.position.sealed} == batch.position.given == set()
             return
         merged = merge.Merge(batch.position) if random.random() < 0.05 else merged
     raise AssertionError("the merge is stuck")
@@ -130,3 +130,21 @@ def test_a_flush_comes_once_between_the_parts_and_must_cover_all_slots(slots):
             merged.take()
     else:
         assert merged.take()[0].commands == b"a1 a2 flush b1 b2 library"
+
+
+def test_full_feeds_keep_their_order_while_a_new_owner_waits_for_the_source_s_commit():
+    def add(shard, *items):
+        feed = merged.feeds[shard]
+        records = [
+            Record(at, 1, at, Effects([b"%d " % at]), moves=() if step is None else ((7, step),)) for at, step in items
+        ]
+        feed.add(Page(records, records[-1].end, confirmed_us=99), 1)
+        feed.is_full = True
+
+    merged = merge.Merge(START)
+    add(1, (1, MoveStep.SEAL), (4, None))
+    add(2, (2, MoveStep.OWN), (3, None))
+    add(3, (5, None))
+    assert (merged.take()[0].commands, merged.overflowing) == (b"1 ", {merged.feeds[1]})
+    add(1, (6, MoveStep.GIVE))
+    assert merged.take()[0].commands == b"2 3 4 5 6 "

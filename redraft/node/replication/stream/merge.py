@@ -78,7 +78,7 @@ class Merge:
 
     def __init__(self, position: Position) -> None:
         self._cluster, self._complete_ms, self._fence = position.cluster, position.complete_ms, position.fence
-        self._ahead, self._sealed, self._given = {*position.ahead}, {*position.sealed}, {*position.given}
+        self._ahead, self._sealed, self._given = {*position.ahead}, {**position.sealed}, {*position.given}
         self.feeds = {shard: Feed(shard, point) for shard, point in sorted(position.points.items())}
         self.overflowing: set[Feed] = set()
         """The feeds that must get more records although they are full."""
@@ -110,17 +110,17 @@ class Merge:
                 self._fence = self._fence if part.fence is None else part.fence
             self._ahead.discard((feed.shard, feed.pop().log_index))
             for move, step in record.moves:
-                self._pass_move(move, step)
+                self._pass_move(feed.shard, move, step)
             if joined and not record.step and (plain := self._pop_plain(max_bytes - size, commands)):
                 size, last_us = size + plain[0], plain[1]
         times_ms = (first_us // 1000, last_us // 1000) if commands else ()
         return Batch(b"".join(commands), needs, self._position(), times_ms), size >= max_bytes
 
-    def _pass_move(self, move: int, step: MoveStep) -> None:
+    def _pass_move(self, shard: int, move: int, step: MoveStep) -> None:
         if step is MoveStep.SEAL:
-            self._sealed.add(move)
+            self._sealed[move] = shard
         elif step is not MoveStep.GIVE:
-            self._sealed.discard(move)
+            self._sealed.pop(move, None)
             self._given.discard(move)
         elif move in self._sealed:
             self._given.add(move)
@@ -163,7 +163,7 @@ class Merge:
             times_us = [_first_us(each) if each.records else each.confirmed_us for each in feeds if not each.is_dormant]
             self._complete_ms = max(self._complete_ms, min(times_us, default=0) // 1000)
         points = {each.shard: each.passed if each.records else each.fetched for each in feeds}
-        ahead, sealed = frozenset(self._ahead), frozenset(self._sealed)
+        ahead, sealed = frozenset(self._ahead), {**self._sealed}
         return Position(self._cluster, points, self._complete_ms, ahead, sealed, self._fence, frozenset(self._given))
 
     def _maybe_next(self) -> Feed | None:
@@ -195,7 +195,10 @@ class Merge:
             others = [each for each in self.feeds.values() if each is not feed]
             steps = ((each, step) for each in others for own, _ in each.records for n, step in own.moves if n == move)
             if (following := next(steps, None)) is None:
-                return self._maybe_room(others, visited)
+                if move not in self._sealed:
+                    return self._maybe_room(others, visited)
+                self.overflowing.add(self.feed(self._sealed[move]))  # making room would let later writes pass
+                return None
             if following[1] is not MoveStep.GIVE:
                 return self._maybe_ready(following[0], visited)
         number, feeds = record.transaction, [*map(self.feed, record.shards)]
