@@ -20,6 +20,7 @@ from typing import Any
 import trio
 
 from redraft.commands.dump import WRONG_SEAL
+from redraft.commands.errors import READ_ONLY
 from redraft.common.addresses import join_address
 from redraft.errors import CommandError
 from redraft.node.sessions.migrate_request import (
@@ -151,9 +152,12 @@ class MigrateRunner:
                 break
             streams = [key for key in keys if restores[key][3][0] in STREAM_VERSIONS]
             reads = [(b"DUMP", key) for key in streams]
-            last = (await _ask(own, [(b"MULTI",), *reads, (b"DEL", *keys), (b"EXEC",)]))[-1]
+            try:
+                last = (await _ask(own, [(b"MULTI",), *reads, (b"DEL", *keys), (b"EXEC",)]))[-1]
+            except CommandError as error:  # the cluster may have been fenced meanwhile
+                raise CommandError(READ_ONLY if error.text.endswith(READ_ONLY) else error.text) from None
             if last is not None:
-                if isinstance(last[-1], ErrorReply):  # the cluster was fenced meanwhile
+                if isinstance(last[-1], ErrorReply):
                     raise CommandError(str(last[-1]))
                 pairs = zip(streams, last[:-1], strict=True)
                 late = [(*restores[key][:3], payload) for key, payload in pairs if payload != restores[key][3]]

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from redraft.config.options import FOR_CONFIG, OPTIONS
+from redraft.config.options import FOR_CONFIG, HIDDEN_ALIASES, OPTIONS
 from redraft.config.settings import Settings
 from support.processes import ReplyError
 from support.world import Client, World
@@ -22,7 +22,8 @@ def test_config_get_matches_options_by_pattern(client: Client) -> None:
     assert set(pairs(client("CONFIG GET maxclient* TIMEOUT"))) == {b"maxclients", b"TIMEOUT"}
     assert client("CONFIG GET nosuch") == []
     everything = pairs(client("CONFIG GET *"))
-    assert {name.encode() for name, option in FOR_CONFIG.items() if not option.hidden} == set(everything)
+    shown = {name for name, option in FOR_CONFIG.items() if not option.hidden} - HIDDEN_ALIASES
+    assert {name.encode() for name in shown} == set(everything)
     client("HELLO 3")
     assert client("CONFIG GET maxclients") == {b"maxclients": b"10000"}
 
