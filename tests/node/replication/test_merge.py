@@ -132,7 +132,10 @@ def test_a_flush_comes_once_between_the_parts_and_must_cover_all_slots(slots):
         assert merged.take()[0].commands == b"a1 a2 flush b1 b2 library"
 
 
-def test_full_feeds_keep_their_order_while_a_new_owner_waits_for_the_source_s_commit():
+@pytest.mark.parametrize(("max_bytes", "first", "rest"), [(999, b"1 ", b"2 3 4 5 6 "), (1, b"1 4 ", b"2 3 5 6 ")])
+def test_full_feeds_wait_within_a_limit_for_a_migration_s_commit(max_bytes, first, rest, monkeypatch):
+    monkeypatch.setattr(merge, "MAX_OVERFLOW_BYTES", max_bytes)
+
     def add(shard, *items):
         feed = merged.feeds[shard]
         records = [
@@ -145,6 +148,6 @@ def test_full_feeds_keep_their_order_while_a_new_owner_waits_for_the_source_s_co
     add(1, (1, MoveStep.SEAL), (4, None))
     add(2, (2, MoveStep.OWN), (3, None))
     add(3, (5, None))
-    assert (merged.take()[0].commands, merged.overflowing) == (b"1 ", {merged.feeds[1]})
+    assert (merged.take()[0].commands, merged.overflowing) == (first, {merged.feeds[1]})
     add(1, (6, MoveStep.GIVE))
-    assert merged.take()[0].commands == b"2 3 4 5 6 "
+    assert merged.take()[0].commands == rest

@@ -24,6 +24,8 @@ from redraft.keyspace.replication import NEW_SHARD, Needs, Point, Position
 from redraft.node.replication.stream.records import GONE, RECORD_BYTES, Batch, MoveStep, Page, Record, Step
 
 BATCH_BYTES = 128 << 10
+MAX_OVERFLOW_BYTES = 8 << 20
+"""How far to look ahead for a GIVE. Beyond this, later writes of other shards pass those of the new owner."""
 _COMMITS = (Step.COMMIT, Step.ONE_PHASE)
 
 
@@ -195,9 +197,10 @@ class Merge:
             others = [each for each in self.feeds.values() if each is not feed]
             steps = ((each, step) for each in others for own, _ in each.records for n, step in own.moves if n == move)
             if (following := next(steps, None)) is None:
-                if move not in self._sealed:
+                source = self.feeds.get(self._sealed.get(move, 0))
+                if source is None or source.size_bytes > MAX_OVERFLOW_BYTES:
                     return self._maybe_room(others, visited)
-                self.overflowing.add(self.feed(self._sealed[move]))  # making room would let later writes pass
+                self.overflowing.add(source)  # making room would let later writes pass
                 return None
             if following[1] is not MoveStep.GIVE:
                 return self._maybe_ready(following[0], visited)
