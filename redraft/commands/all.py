@@ -33,6 +33,7 @@ from redraft.commands import (
     sorted_set_pops,
     sorted_set_ranges,
     sorted_sets,
+    staged_values,
     store_record,
     stream_claims,
     stream_deletion,

@@ -129,8 +129,9 @@ class Context:
         self.effects: EffectBuffer | None = None
         """Set while committed writes are recorded for followers (`commands.effect_rules`)."""
         self.applies_effects = False
-        self.apply_effects: Callable[[bytes], str] | None = None
-        """Executes a source's effects, and returns their first error, if any."""
+        self.apply_effects: Callable[[bytes, int], str] | None = None
+        """Executes a source's effects, in the hidden databases from a number on unless that is 0. Returns their
+        first error, if any."""
 
     def add_effect(self, *call: bytes, needs: int = 0) -> None:
         """Record a change of the selected database. Callers first check `effects`."""

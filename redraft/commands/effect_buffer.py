@@ -13,7 +13,7 @@ Four effects are no commands, and exist only inside REDRAFT APPLY:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
 
 from redraft.keyspace.replication import Needs
 from redraft.values import codec
@@ -28,7 +28,10 @@ _NO_DATABASE = -1
 class EffectBuffer:
     """The fields correspond to those of `Effects`."""
 
-    __slots__ = ("calls", "database", "has_new_indexes", "is_verbatim", "library", "needs", "pieces", "verbatim_length")
+    __slots__ = (
+        "calls", "database", "has_new_indexes", "is_verbatim", "library", "needs", "pieces", "preludes",
+        "verbatim_length",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self.clear()
@@ -41,6 +44,8 @@ class EffectBuffer:
         """The one that it has selected."""
         self.pieces = [self.calls]
         self.library: list[Call] = []
+        self.preludes: list[Generator[list[Call], None, bool]] = []
+        """Steps that yield the prelude, and return whether it is complete."""
         self.has_new_indexes, self.needs = False, 0
         self.is_verbatim, self.verbatim_length = True, 0
         """If this holds and `calls` has this length, each command of the entry is its own effect."""

@@ -257,7 +257,7 @@ _RULES: dict[str, Rule | Rewrite] = {
     "copy": Rule.COPY,
     "restore restore-asking sort bitop pfmerge pfdebug sinterstore sunionstore sdiffstore": Rule.FINAL_STATE,
     "zunionstore zinterstore zdiffstore zrangestore geosearchstore georadius georadiusbymember": Rule.FINAL_STATE,
-    _internal("evict index alias drop-index"): Rule.FINAL_STATE,
+    _internal("evict index alias drop-index adopt"): Rule.FINAL_STATE,
     "geoadd zremrangebyrank zremrangebyscore zremrangebylex": Rule.BY_HANDLER,
     "xadd xtrim xdelex xackdel xreadgroup xclaim xautoclaim xnack": Rule.BY_HANDLER,
     "xsetid xgroup|create xgroup|setid xgroup|createconsumer": Rule.BY_HANDLER,

@@ -12,11 +12,11 @@ import redraft.commands.internal  # noqa: F401 - declares the container
 from redraft.commands import errors, parse
 from redraft.commands.command import Command
 from redraft.commands.context import Context
+from redraft.commands.effect_calls import written_scopes
 from redraft.commands.scopes import ALL_DATABASES, Footprint
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT
-from redraft.keyspace.bulk import estimated_bytes
 from redraft.keyspace.database import Database
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.ownership import has_slots
@@ -24,7 +24,6 @@ from redraft.keyspace.replication import Receipts, ReplicationState, Role, decod
 from redraft.keyspace.scan_index import CRC_BITS
 from redraft.levels import OUTGOING_STREAM
 from redraft.resp.reply import OK, Status
-from redraft.slots import key_slot
 
 ANY_VERSION = -1
 OUTDATED = "TRYAGAIN the replication state has changed meanwhile"
@@ -39,7 +38,6 @@ INSTALL = b"*2\r\n$7\r\nREDRAFT\r\n$7\r\nINSTALL\r\n"
 """The effect that replaces all keys by the staged copy, and drops the functions and indexes."""
 RECEIPTS_PER_STEP = 2000
 APPLY = [b"REDRAFT", b"APPLY"]
-READ_RECORDS = [b"REDRAFT", b"RECORDS"]
 _FOR_CLIENTS = {
     f"redraft|{name}" for name in ("store", "functions", "unload", "receipt", "index", "alias", "drop-index")
 }
@@ -93,22 +91,6 @@ def _replace_some_receipts(keyspace: Keyspace) -> None:
         database.delete(key)
 
 
-decode_records = msgspec.msgpack.Decoder(list[tuple[int, bytes, bytes]]).decode
-
-
-@_internal(
-    "REDRAFT RECORDS", -3, flags="readonly admin",
-    summary="Get the records of keys in all databases, even if they have expired: <key> [<key> ...]",
-)  # fmt: skip
-def read_records(context: Context, argv: list[bytes]) -> bytes:
-    hidden, databases = context.keyspace.hidden(), context.keyspace.visible_databases().items()
-    keys = [key for key in argv[2:] if key_slot(key) not in hidden]
-    found = [(number, each, key) for number, each in databases for key in keys if key in each]
-    if sum([estimated_bytes(each, key) for _, each, key in found]) > MAX_VALUE_BYTES:
-        raise CommandError(TOO_MUCH_TO_MOVE)
-    return encode([(number, key, each.record(key)) for number, each, key in found])
-
-
 def is_fenced(command: Command) -> bool:
     """Whether only a primary executes a command: it is a client's write, or is logged for one."""
     return command.name in _FOR_CLIENTS if command.internal else "write" in command.flags
@@ -124,8 +106,15 @@ def apply_call(expected: int, state: ReplicationState, effects: bytes) -> list[b
     return [*APPLY, b"%d" % expected, encode(state), effects]
 
 
+def _footprint(named: Footprint, argv: list[bytes], database: int) -> Footprint:
+    """Reads of other keys need not wait for a batch that is committing, or is in doubt."""
+    if is_state_change(argv):
+        return Footprint(writes=[ALL_DATABASES])
+    return Footprint(writes=[] if decode_state(argv[3]).staging else written_scopes(argv[4]))
+
+
 @_internal(
-    "REDRAFT APPLY", 5, flags="write admin", footprint=lambda found, argv, database: Footprint(writes=[ALL_DATABASES]),
+    "REDRAFT APPLY", 5, flags="write admin", footprint=_footprint,
     summary="If the replication state has a version, apply effects and replace it: <version> <state> <effects>",
 )  # fmt: skip
 def apply(context: Context, argv: list[bytes]) -> Status:
@@ -133,7 +122,8 @@ def apply(context: Context, argv: list[bytes]) -> Status:
     if parse.integer(argv[2]) not in (ANY_VERSION, old.version):
         raise CommandError(OUTDATED)
     assert context.apply_effects is not None
-    new, failure = decode_state(argv[3]), context.apply_effects(argv[4]) if argv[4] else ""
+    new = decode_state(argv[3])
+    failure = context.apply_effects(argv[4], new.staging and old.staging) if argv[4] else ""
     if old.receipts:
         _replace_some_receipts(keyspace)
     for staging in filter(None, (old.staging, new.staging)) if new.staging != old.staging else ():

@@ -1,54 +1,120 @@
 """Tells followers the deadlines that a migration has converted to its destination's clock.
 
-They must come with the change of ownership: any later RENAME would carry a follower's old deadline to another key.
+They must come with the change of ownership: any later RENAME would carry a follower's old deadline to another key. So
+they are the prelude of that entry's effects, and are encoded over the next ticks from a copy of the deadlines. A hash
+with field TTLs is sent whole, and is encoded at the latest just before it changes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Generator, Iterator
 from itertools import compress
 
-from redraft.commands.effect_buffer import FULL_COPY, TRANSLATION, EffectBuffer, record_value
+from redraft.commands.effect_buffer import FIELD_TTLS, TRANSLATION, Call, EffectBuffer
+from redraft.commands.replication import MAX_VALUE_BYTES
+from redraft.commands.store_record import STORE
 from redraft.keyspace.bulk import estimated_bytes
 from redraft.keyspace.cold.store import ColdReadError
+from redraft.keyspace.database import Database
 from redraft.keyspace.keyspace import Keyspace
-from redraft.slots import slots_of
+from redraft.slots import key_slot, slots_of
 from redraft.values import codec
 
-MAX_KEYS, MAX_VALUE_BYTES = 20_000, 4 << 20
-"""The limits for one step: the shard's keys with deadlines, and the moved hashes and receipts, which are sent whole."""
+STEP_KEYS, STEP_BYTES = 2000, 128 << 10
 
 
 def record_deadlines(effects: EffectBuffer, keyspace: Keyspace, slots: frozenset[int]) -> None:
-    """Record all deadlines in some slots, or else that followers need a full copy."""
-    count = sum([each.deadlines.size + each.field_deadlines.size for each in keyspace.parts()])
-    try:
-        if count <= MAX_KEYS and _try_record(effects, keyspace, slots):
-            return
-    except ColdReadError as error:
-        if not error.is_lost:
-            raise
-    effects.needs |= FULL_COPY
-
-
-def _try_record(effects: EffectBuffer, keyspace: Keyspace, slots: frozenset[int]) -> bool:
-    room_bytes, receipts = MAX_VALUE_BYTES, keyspace.idempotency_records
-    for number, database in keyspace.databases.items():
-        for key in _in_slots(database.deadlines, slots):
-            effects.select(number).append((b"PEXPIREAT", key, b"%d" % database.deadlines[key]))
-        for key in _in_slots(database.field_deadlines.firsts, slots):
-            if (room_bytes := room_bytes - estimated_bytes(database, key)) < 0:
-                return False
-            record_value(effects, number, key, database.record(key), b"0", b"grestore")
-    for key in _in_slots(receipts.deadlines, slots):
-        if (room_bytes := room_bytes - estimated_bytes(receipts, key)) < 0:
-            return False
-        answer = codec.with_deadline(receipts.record(key), None)[1:]
-        effects.select(0).append((b"REDRAFT", b"RECEIPT", key, b"%d" % receipts.deadlines[key], answer))
+    """Record all deadlines in some slots, as they are now."""
+    if any(each.field_deadlines.size for each in keyspace.databases.values()):
+        effects.needs |= TRANSLATION | FIELD_TTLS
+    if keyspace.idempotency_records.size:
         effects.needs |= TRANSLATION
-    return True
+    effects.preludes.append(steps := _ShiftedDeadlines(keyspace, slots).steps())
+    next(steps)
 
 
-def _in_slots(keys: Iterable[bytes], slots: frozenset[int]) -> list[bytes]:
-    listed = [*keys]
-    return sorted(compress(listed, map(slots.__contains__, slots_of(listed))))
+class _ShiftedDeadlines:
+    """Implements `keyspace.Observer`."""
+
+    def __init__(self, keyspace: Keyspace, slots: frozenset[int]) -> None:
+        self._keyspace, self._slots = keyspace, slots
+        self._numbers = {database: number for number, database in keyspace.databases.items()}
+        self._deadlines = {each: [*map(dict.copy, filter(None, each.deadlines.segments))] for each in keyspace.parts()}
+        self._hashes = {each: {*each.field_deadlines.firsts} for each in self._numbers if each.field_deadlines.size}
+        """Those that have yet to be encoded."""
+        self._calls: dict[int, list[Call]] = {}
+        self._size_bytes, self._is_complete = 0, True
+
+    def on_write(self, database: Database, key: bytes, notify: bool) -> None:
+        if key in self._hashes.get(database, ()):
+            self._add_hash(database, key)
+
+    def on_replace(self, number: int) -> None:
+        pass
+
+    def steps(self) -> Generator[list[Call], None, bool]:
+        """Yield effects, possibly none, each time beginning with SELECT. Returns whether those were all."""
+        self._keyspace.observe(self)
+        try:
+            yield []
+            for _ in self._work():
+                if not self._is_complete or self._size_bytes > MAX_VALUE_BYTES:
+                    return False
+                calls, self._calls = self._calls, {}
+                yield [call for number, some in calls.items() for call in ((b"SELECT", b"%d" % number), *some)]
+            return True
+        finally:
+            self._keyspace.stop_observing(self)
+
+    def _work(self) -> Iterator[None]:
+        visited = stepped_bytes = 0
+        for count in self._add_all():
+            if (visited := visited + count) >= STEP_KEYS or self._size_bytes >= stepped_bytes + STEP_BYTES:
+                visited, stepped_bytes = 0, self._size_bytes
+                yield
+        yield
+
+    def _add_all(self) -> Iterator[int]:
+        """Yield the number of keys that it has visited since the last time."""
+        for database, pending in self._hashes.items():
+            for key in [*pending]:
+                if key in pending and database.generation in self._keyspace.generations:  # otherwise a flush follows
+                    self._add_hash(database, key)
+                yield 1
+        for database, segments in self._deadlines.items():
+            while segments:
+                keys = [*(deadlines := segments.pop())]
+                for at in range(0, len(keys), STEP_KEYS):
+                    for key in self._moved(some := keys[at : at + STEP_KEYS]):
+                        if database in self._numbers:
+                            self._add(self._numbers[database], (b"PEXPIREAT", key, b"%d" % deadlines[key]))
+                        elif database.deadline(key) == deadlines[key]:  # otherwise a later effect replaces it
+                            self._add_receipt(database, key, deadlines[key])
+                            yield 0
+                    yield len(some)
+
+    def _moved(self, keys: Collection[bytes]) -> Iterator[bytes]:
+        return compress(keys, map(self._slots.__contains__, slots_of(keys)))
+
+    def _add(self, number: int, call: Call) -> None:
+        self._calls.setdefault(number, []).append(call)
+        self._size_bytes += sum(map(len, call))
+
+    def _add_hash(self, database: Database, key: bytes) -> None:
+        self._hashes[database].remove(key)
+        if key_slot(key) in self._slots and (record := self._record(database, key)):
+            self._add(self._numbers[database], (*STORE, key, record, b"0", b"grestore"))
+
+    def _add_receipt(self, receipts: Database, key: bytes, until_ms: int) -> None:
+        if record := self._record(receipts, key):
+            self._add(0, (b"REDRAFT", b"RECEIPT", key, b"%d" % until_ms, codec.with_deadline(record, None)[1:]))
+
+    def _record(self, database: Database, key: bytes) -> bytes:
+        """Empty if only a full copy can send the key."""
+        try:
+            if key in database and self._size_bytes + estimated_bytes(database, key) <= MAX_VALUE_BYTES:
+                return database.record(key)
+        except ColdReadError:
+            pass  # the write that is about to use the key, if any, meets the error itself
+        self._is_complete = False
+        return b""

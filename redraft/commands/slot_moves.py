@@ -122,12 +122,12 @@ def _delete_some(context: Context, move: int, slots: SlotRanges) -> bool:
 
 
 @_internal(
-    "REDRAFT SEAL", 5, traits="urgent",
-    summary="Stop serving the slots of an outgoing migration: <move> <slots> <initial-slots>",
+    "REDRAFT SEAL", -5, traits="urgent",
+    summary="Stop serving the slots of an outgoing migration: <move> <slots> <initial-slots> [<attempt>]",
 )  # fmt: skip
 def seal(context: Context, argv: list[bytes]) -> Reply:
-    slots = unpack_slots(argv[3])
-    context.keyspace.ownership = _owned(context, argv[4]).seal(parse.positive(argv[2]), slots)
+    slots, attempt = unpack_slots(argv[3]), parse.positive(argv[5]) if len(argv) > 5 else 0
+    context.keyspace.ownership = _owned(context, argv[4]).seal(parse.positive(argv[2]), slots, attempt)
     context.keyspace.migrations.open(parse.positive(argv[2]))
     _unblock_waiters(context, in_ranges(slots))
     return OK

@@ -202,19 +202,31 @@ def _maybe_strings(database: Database, keys: list[bytes], max_bytes: int) -> lis
     return strings if is_plain and max(map(len, strings)) <= max_bytes else None
 
 
+def length_of(value: AnyValue) -> int:
+    """The number of positions that a value's portions cover. Even an empty value needs one portion."""
+    if isinstance(value, Stream):
+        return max(1, value.positions)
+    return max(1, len(value)) if isinstance(value, bytes | bytearray | PagedString) or is_divisible(value) else 1
+
+
 def portions(
-    database: bytes, key: bytes, value: AnyValue, deadline_ms: int | None, max_members: int, max_bytes: int
+    database: bytes,
+    key: bytes,
+    value: AnyValue,
+    deadline_ms: int | None,
+    max_members: int,
+    max_bytes: int,
+    start: int = 0,
 ) -> Iterator[tuple[Portion, Bulk]]:
     """Split a large value into bulks of about `max_bytes` each, with their recipes. An indivisible value gets a single
     one. Any change to the value invalidates the iterator."""
+    length = length_of(value)
     if not is_divisible(value):
-        length, step = (len(value), max_bytes) if isinstance(value, bytes | bytearray | PagedString) else (1, 1)
-        for start in range(0, max(1, length), step):
-            portion = Portion(database, key, start, start + step)
+        step = max_bytes if isinstance(value, bytes | bytearray | PagedString) else 1
+        for first in range(start, length, step):
+            portion = Portion(database, key, first, first + step)
             yield portion, portion_of(value, deadline_ms, portion)
         return
-    positions = value.positions if isinstance(value, Stream) else len(value)
-    start, length = 0, max(1, positions)  # an empty stream still needs one portion
     step = mean_step = min(max_members, max(1, max_bytes * length // plain_bytes(value)))
     while start < length:
         part = value.portion(start, start + step)

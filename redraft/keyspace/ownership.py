@@ -44,6 +44,8 @@ class OutgoingMigration(msgspec.Struct, frozen=True, array_like=True):
     slots: SlotRanges
     is_transferred: bool = False
     """Whether the destination has taken ownership. If not, the outcome is undecided."""
+    attempt: int = 0
+    """The one that sealed them, if the cluster is recording its outgoing stream."""
 
 
 class IncomingMigration(msgspec.Struct, frozen=True, array_like=True):
@@ -104,12 +106,13 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     # At the source.
 
-    def seal(self, move: int, slots: SlotRanges) -> Ownership:
+    def seal(self, move: int, slots: SlotRanges, attempt: int = 0) -> Ownership:
         """Give up ownership of a migration's slots. Raises CommandError if the step is stale."""
         if move <= self.over or move in self.leaving or bits_of(slots) & ~bits_of(self.slots):
             raise CommandError(STALE_MIGRATION)
         left = ranges_in(bits_of(self.slots) & ~bits_of(slots))
-        return structs.replace(self, slots=left, leaving={**self.leaving, move: OutgoingMigration(slots)})
+        leaving = {**self.leaving, move: OutgoingMigration(slots, attempt=attempt)}
+        return structs.replace(self, slots=left, leaving=leaving)
 
     def unseal(self, move: int) -> Ownership:
         """Take back the slots of a migration that the destination declined."""

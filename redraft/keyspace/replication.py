@@ -36,11 +36,9 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     ahead: frozenset[tuple[int, int]] = frozenset()
     """The shards and indexes of later COMMIT entries that precede it too."""
     sealed: dict[int, int] = {}
-    """The migrations whose slots have no owner, each with its source shard."""
+    """The migrations whose slots have no owner, each with the attempt that has sealed them."""
     fence: int = 0
     """The source's `fence`, if it is fenced here."""
-    given: frozenset[int] = frozenset()
-    """The `sealed` migrations that their sources have since committed."""
 
     def has_reached(self, cut: Position, *, trusts_clocks: bool = False) -> bool:
         """Whether it is known to be at or after a cut. If a shard has slots in only one of them, only their times can
@@ -91,7 +89,8 @@ class ReplicationState(msgspec.Struct, frozen=True, array_like=True):
     needs_copy: bool = False
     """Whether a standby cannot continue from there."""
     staging: int = 0
-    """During a full copy, the number of the hidden database that receives the source's database 0."""
+    """The number of the first hidden database, during a full copy or while large values change shards. Effects go
+    there if it is set before and after them."""
     fence: int = 0
     """Identifies the switchover for which it is fenced. If it is a standby, that switchover is committed."""
     accepted: int = 0
@@ -136,7 +135,7 @@ class Needs(enum.IntFlag):
     """A command that only Redis's JSON module has."""
 
 
-class Effects(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class Effects(msgspec.Struct, array_like=True, gc=False):
     """What one log entry changed, as RESP commands that depend on neither time nor chance."""
 
     pieces: list[bytes]
@@ -146,3 +145,5 @@ class Effects(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The changes to functions and index definitions, which apply last. All shards of a transaction have the same."""
     needs: int = 0
     """`Needs`."""
+    prelude: tuple[bytes, ...] = ()
+    """Commands that come first. A follower may apply each element by itself, and may get them all again."""

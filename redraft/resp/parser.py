@@ -28,6 +28,7 @@ from typing import cast
 
 import hiredis
 
+from redraft.errors import CommandError
 from redraft.resp.strict import UNAUTHENTICATED_BULK_MAX, ProtocolError, StrictParser
 
 MAX_DECLARED_ELEMENTS = 100_000
@@ -60,6 +61,19 @@ def pack_large(command: Sequence[bytes]) -> bytes:
     pieces[::3] = [b"$%d\r\n" % len(each) for each in command]
     pieces[1::3] = command
     return b"".join([b"*%d\r\n" % len(command), *pieces])
+
+
+def unpack_calls(effects: bytes) -> list[list[bytes]]:
+    """Decode the whole commands that another cluster has sent. Raises CommandError."""
+    reader = hiredis.Reader(notEnoughData=None)
+    reader.feed(effects + b"+\r\n")  # an incomplete call would take this for its own
+    try:
+        calls = [*iter(reader.gets, None)]
+    except hiredis.ProtocolError:
+        calls = []
+    if calls[-1:] != [b""]:
+        raise CommandError("ERR the source's effects are not valid RESP")
+    return calls[:-1]
 
 
 def _parse_one(lines: list[bytes]) -> list[list[bytes]] | None:

@@ -173,9 +173,9 @@ class Executor:
         """What the entries since the last call have changed, if the cluster is recording."""
         return None if self.recorder is None else self.recorder.take()
 
-    def _apply_effects(self, effects: bytes) -> str:
+    def _apply_effects(self, effects: bytes, staging: int) -> str:
         with self.write_context.applying_effects():
-            return SourceEffects(self.write_context, self._execute_effects).apply(effects)
+            return SourceEffects(self.write_context, self._execute_effects, staging).apply(effects)
 
     def _execute_effects(self, argvs: list[list[bytes]], database: int, is_hidden: bool) -> list[Reply]:
         """Execute a source's calls without the fence and without a limit for their replies."""

@@ -124,7 +124,7 @@ class EffectRecorder(Interceptor):
         """The runs to coalesce if they have to be encoded."""
         self._frozen: list[_Frozen] = []
         self.unfinished: Generator[None, None, None] | None = None
-        """The steps that fill in the pieces of the last effects. The caller of `take` resets it."""
+        """The steps that complete the last effects. The caller of `take` resets it."""
 
     def count_runs(self, runs: list[LoggedRun]) -> None:
         """Note logged commands that are about to execute."""
@@ -144,7 +144,7 @@ class EffectRecorder(Interceptor):
     def take(self) -> Effects | None:
         """The effects since the last call, if there are any."""
         buffer, entries, self.entries = self._buffer, self.entries, []
-        if not (buffer.calls or buffer.needs or len(buffer.pieces) > 1):
+        if not (buffer.calls or buffer.needs or buffer.preludes or len(buffer.pieces) > 1):
             buffer.is_verbatim, buffer.verbatim_length = True, 0
             return None
         if buffer.has_new_indexes:
@@ -155,6 +155,8 @@ class EffectRecorder(Interceptor):
         else:
             pieces = self._encode(buffer.pieces)
         effects, self._joinable = Effects(pieces, library, buffer.needs), []
+        if buffer.preludes:
+            self.unfinished = _add_prelude(effects, buffer.preludes, self.unfinished)
         buffer.clear()
         return effects
 
@@ -233,9 +235,9 @@ class EffectRecorder(Interceptor):
         touched, self._observer.keys = self._observer.keys, {}
         hidden = keyspace.hidden()
         for database, key in touched:
-            if hidden and key_slot(key) in hidden:
-                continue
             number, value = keyspace.number_of(database), database.stored(key)
+            if (hidden and key_slot(key) in hidden) or keyspace.is_staged(number):
+                continue
             size = 0 if value is None else estimated_bytes(database, key)
             if size > MAX_VALUE_BYTES:
                 buffer.needs |= FULL_COPY
@@ -266,6 +268,22 @@ def _fill_in(pieces: list[bytes], calls: list[list[Call]], frozen: list[_Frozen]
     for call, rest in frozen:
         call[3] = b"".join([call[3], *(yield from collected(rest))])
     pieces[:] = map(pack_calls, calls)
+
+
+def _add_prelude(
+    effects: Effects, preludes: list[Generator[list[Call], None, bool]], rest: Generator[None, None, None] | None
+) -> Generator[None, None, None]:
+    pieces = []
+    for steps in preludes:
+        try:
+            while True:
+                if calls := next(steps):
+                    pieces.append(pack_calls(calls))
+                yield
+        except StopIteration as end:
+            effects.needs |= 0 if end.value else FULL_COPY
+    effects.prelude = () if effects.needs & FULL_COPY else tuple(pieces)
+    yield from rest or ()
 
 
 class _TouchedKeys:

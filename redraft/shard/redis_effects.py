@@ -9,9 +9,10 @@ from redraft.commands.dump_contents import content_of
 from redraft.commands.hash_arguments import MAX_DEADLINE_MS
 from redraft.rdb import encode, payload
 from redraft.rdb.formats import PLACEHOLDER_CONSUMER, VALKEY_9, Feature, Format
+from redraft.resp.parser import unpack_calls
 from redraft.shard.encoding_steps import STEP_BYTES, collected, finished
 from redraft.shard.interceptors import pack_calls
-from redraft.shard.source_effects import as_command, unpack_calls
+from redraft.shard.source_effects import as_command
 from redraft.values import codec, slices
 from redraft.values.sorted_set import decode_pairs
 

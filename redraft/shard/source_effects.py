@@ -1,6 +1,7 @@
 """Applies a source's effects (`commands.effect_buffer`) to a shard of a standby.
 
 During a full copy, database `staging + n` has the source's database n, and database `2 * staging` its receipts.
+Database `staging` also holds the large values that are being moved between shards.
 """
 
 from __future__ import annotations
@@ -8,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from itertools import groupby
 from operator import itemgetter
-
-import hiredis
 
 from redraft.commands import parse
 from redraft.commands.command import Reply
@@ -23,24 +22,12 @@ from redraft.errors import CommandError, CorruptDataError
 from redraft.keyspace.indexes import decode_definitions
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.replication import decode_state
+from redraft.resp.parser import unpack_calls
 from redraft.values.stream_node import MAX_ID, format_id
 
 Execute = Callable[[list[list[bytes]], int, bool], list[Reply]]
 """Takes calls, their database, and whether that is hidden."""
 _SPECIAL = frozenset({b"SELECT", b"REDRAFT"})
-
-
-def unpack_calls(effects: bytes) -> list[list[bytes]]:
-    """Decode effects. Raises CommandError."""
-    reader = hiredis.Reader(notEnoughData=None)
-    reader.feed(effects + b"+\r\n")  # an incomplete call would take this for its own
-    try:
-        calls = [*iter(reader.gets, None)]
-    except hiredis.ProtocolError:
-        calls = []
-    if calls[-1:] != [b""]:
-        raise CommandError("ERR the source's effects are not valid RESP")
-    return calls[:-1]
 
 
 def as_command(argv: list[bytes]) -> list[bytes]:
@@ -61,7 +48,7 @@ def adds_data(effects: bytes, table: CommandTable) -> bool:
 
 
 def effects_of(argv: list[bytes]) -> Iterator[tuple[int, list[bytes]]]:
-    """The effects of a logged REDRAFT APPLY, each with its database, unless they are part of a full copy."""
+    """The effects of a logged REDRAFT APPLY, each with its database, unless they are staged."""
     database = 0
     for call in () if decode_state(argv[3]).staging else unpack_calls(argv[4]):
         if call[0] != b"SELECT":
@@ -81,9 +68,10 @@ def expanded(database: int, argv: list[bytes]) -> list[tuple[int, list[bytes]]]:
 class SourceEffects:
     """The effects of one REDRAFT APPLY."""
 
-    def __init__(self, context: Context, execute: Execute) -> None:
+    def __init__(self, context: Context, execute: Execute, staging: int) -> None:
+        """With `staging`, they go to the hidden databases."""
         self._context, self._execute, self._keyspace = context, execute, context.keyspace
-        self._staging, self._database = context.keyspace.library.replication.staging, 0
+        self._staging, self._database = staging, 0
         self._calls: list[list[bytes]] = []
         self._failure = ""
 

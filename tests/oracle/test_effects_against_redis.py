@@ -10,8 +10,8 @@ from redraft.keyspace.replication import Needs
 from redraft.rdb import payload
 from redraft.rdb.contents import StreamContent
 from redraft.rdb.formats import PLACEHOLDER_CONSUMER, REDIS_8_8, VALKEY_9, reduced
+from redraft.resp.parser import unpack_calls
 from redraft.shard.redis_effects import for_redis
-from redraft.shard.source_effects import unpack_calls
 from support.effects import STRATEGIES, comparable, contents_of, drain, random_writes, record, scenarios
 from support.processes import Connection, ReplyError
 from support.tries import tries

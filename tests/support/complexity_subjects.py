@@ -280,7 +280,9 @@ class Replica(SingleNode):
         }  # fmt: skip
         self.words |= {word: [msgpack.encode(each)] for word, each in arguments.items()}
         self.words["{replication}"] = [replication.encode(replication.INITIAL)]
+        self.words["{staging}"] = [replication.encode(replication.ReplicationState(staging=16))]
         self.words["{effects}"] = [pack_calls([[b"HINCRBY", b"hash", b"m6", b"1"]])]
+        self.words["{staged}"] = [pack_calls([[b"SET", b"made", b"v"]])]
         self.words["{record}"] = [codec.encode(b"v", None)]
 
     def call(self, argv: list[bytes]) -> bytes:

@@ -61,7 +61,8 @@ def _checking(method: Callable[..., Any], scopes_of: Callable[..., list[Scope]],
         try:
             if execution is not None:
                 for scope in scopes_of(execution.keyspace, self, args):
-                    if not covers(execution.writable if writes else execution.readable, scope):
+                    is_staged = execution.keyspace.is_staged(scope[0])
+                    if not is_staged and not covers(execution.writable if writes else execution.readable, scope):
                         execution.outside.append(f"{'writes' if writes else 'reads'} {scope}")
             return method(self, *args, **options)
         finally:

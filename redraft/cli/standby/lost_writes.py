@@ -13,16 +13,16 @@ from redraft.cli.common.offline import format_time, json_bytes, words
 from redraft.cli.common.output_file import replacing
 from redraft.cli.common.progress import ProgressLine
 from redraft.cli.standby.remote import Remote
+from redraft.commands.effect_calls import keys_of_effect
 from redraft.common.plural import counted
 from redraft.errors import UserError, reason_of
 from redraft.keyspace.replication import Position
 from redraft.node.replication.stream.messages import Changes, Read
 from redraft.node.replication.stream.reader import GAP_WAIT_MS
 from redraft.node.replication.stream.records import GONE, Batch
-from redraft.node.transactions.multikey.effects import keys_of_effect
 from redraft.rdb.formats import REDIS_8_8
+from redraft.resp.parser import unpack_calls
 from redraft.shard.redis_effects import for_redis
-from redraft.shard.source_effects import unpack_calls
 
 MAX_KEYS = 10
 STALL_SECONDS = 1.5 * GAP_WAIT_MS / 1000

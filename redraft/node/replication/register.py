@@ -16,13 +16,12 @@ from redraft.commands.context import Context
 from redraft.commands.replication import (
     ANY_VERSION,
     OUTDATED,
-    READ_RECORDS,
     READ_STATE,
     apply_call,
-    decode_records,
     decode_report,
     is_state_change,
 )
+from redraft.commands.staged_values import READ_PORTION, READ_RECORDS, decode_part, decode_records
 from redraft.commands.store_record import store_call
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT, NodeId
@@ -32,6 +31,7 @@ from redraft.keyspace.replication import ANY_TERM, WITHOUT_SLOTS, Point, Positio
 from redraft.levels import OUTGOING_STREAM
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.replication.coroutines import Future, sleep
+from redraft.node.replication.renames import Renames, StagedValue, renamed_keys
 from redraft.node.replication.status import Status
 from redraft.node.services import NodeServices
 from redraft.node.sessions.internal_sessions import new_internal_session
@@ -39,12 +39,13 @@ from redraft.node.sessions.origin import Origin, SessionKind
 from redraft.node.sessions.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.cut import Cut
-from redraft.node.transactions.multikey.effects import maybe_divide, renamed_keys, without_renames
+from redraft.node.transactions.multikey.effects import maybe_divide
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.service import TransactionService
 from redraft.node.transport.queries import QueryKind
+from redraft.resp.parser import unpack_calls
 from redraft.shard.interceptors import pack_calls
-from redraft.shard.source_effects import adds_data, unpack_calls
+from redraft.shard.source_effects import adds_data
 
 MAX_ATTEMPTS, GIVE_WAY_MS = 30, 200
 GIVE_WAY = QueryKind("replication.give-way", int, NoneType)
@@ -123,13 +124,14 @@ class Register:
 
     async def _maybe_read(self, token: bytes) -> Reading | None:
         """None if it had to change the state."""
+        known, complete_ms = self._status.state.position, self._status.complete_ms()
         began_ms, cut = self._node.clock.now_ms(), await self._cut(READ_STATE, token)
         reports = dict(zip(cut.indexes, map(decode_report, map(_payload, cut.replies)), strict=True))
         states = [each.state for each in reports.values() if each.has_slots]
         state = max(states, key=attrgetter("version"))
         if any(each != state for each in states):  # a recovery has left the shards at different times
             state = structs.replace(state, version=state.version + 1, needs_copy=state.role is Role.STANDBY, accepted=0)
-            await self._apply(ANY_VERSION, state, b"")
+            await self._try_apply(ANY_VERSION, state, b"")
             return None
         if state.receipts:
             await self._advance_receipts(state, has_more=any(each.has_receipts_left for each in reports.values()))
@@ -139,15 +141,23 @@ class Register:
             for shard, each in reports.items()
         }
         self._status.observe(state)
+        if known and (own := state.position) and own.cluster == known.cluster and own.complete_ms < complete_ms:
+            state = structs.replace(state, position=structs.replace(own, complete_ms=complete_ms))  # it has been idle
         position = Position(self._identity(state), points, began_ms, fence=state.active_fence)
         return Reading(state, position, all(each.is_empty for each in reports.values() if each.has_slots))
 
     async def write(self, state: ReplicationState, effects: bytes = b"", **changes: Any) -> ReplicationState:
         """If `state` is current, change it and apply a source's effects in one transaction. Returns the new state.
         Raises CommandError: with `OUTDATED` if it was not current. After any other, the outcome is unknown."""
-        await self._apply(state.version, new := structs.replace(state, version=state.version + 1, **changes), effects)
-        self._status.observe(new)
-        return new
+        calls = effects
+        while True:
+            new = structs.replace(state, version=state.version + 1, **changes)
+            if await self._try_apply(state.version, new, calls):
+                self._status.observe(new)
+                return new
+            calls, staged = await self._without_renames(effects)
+            for each in staged:
+                state, changes["staging"] = await self._stage(state, each), 0
 
     async def update(self, edit: Callable[[ReplicationState], dict[str, Any] | None]) -> ReplicationState:
         """Make the changes, if any, that a function returns for the current state. Raises CommandError."""
@@ -162,26 +172,42 @@ class Register:
             self._node.network.queries.tell(GIVE_WAY, attempt * GIVE_WAY_MS, self._node.config.metadata.nodes)
         raise CommandError(OUTDATED)
 
-    async def _apply(self, expected: int, state: ReplicationState, effects: bytes) -> None:
+    async def _try_apply(self, expected: int, state: ReplicationState, effects: bytes) -> bool:
+        """Returns False, and does nothing, if a RENAME or COPY spans shards."""
         self._transactions.submit(operation := _Apply(self._session(), expected, state, effects))
         for reply in await operation.replies:
             _payload(reply)
-        if operation.has_renames:
-            await self._apply(expected, state, await self._without_renames(effects))
+        return not operation.has_renames
 
     @cached_property
     def _scratch(self) -> Context:
         """Reused, since only the garbage collector frees a keyspace."""
         return Context(Keyspace(self._node.settings.databases))
 
-    async def _without_renames(self, effects: bytes) -> bytes:
-        node, calls, owners = self._node, unpack_calls(effects), self._node.slot_map.owners
+    async def _without_renames(self, effects: bytes) -> tuple[bytes, list[StagedValue]]:
+        node, calls, owners = self._node, unpack_calls(effects), [*self._node.slot_map.owners]
         if not (keys := renamed_keys(calls, owners)):
-            return effects
+            return effects, []
         cut = await self._cut([*READ_RECORDS, *sorted(keys)])
-        records = [record for reply in cut.replies for record in decode_records(_payload(reply))]
+        found = [each for reply in cut.replies for each in decode_records(_payload(reply))]
         self._scratch.begin(cut.time_ms, 0, node.table.entry_level)
-        return pack_calls(without_renames(calls, owners, records, node.table, self._scratch))
+        renames = Renames(keys, found, node.table, self._scratch)
+        return pack_calls(renames.replace(calls, owners)), [*renames.staged.values()]
+
+    async def _stage(self, state: ReplicationState, value: StagedValue) -> ReplicationState:
+        """Build a value in the hidden database, with one transaction for each portion."""
+        if state.staging != (staging := self._node.settings.databases):
+            state = await self.write(state, staging=staging)
+        origin, start = [b"%d" % value.origin.database, value.origin.key], 0
+        while True:
+            await self.give_way()
+            if not (reply := max(map(_payload, (await self._cut([*READ_PORTION, *origin, b"%d" % start])).replies))):
+                raise CommandError(OUTDATED)
+            record, following = structs.astuple(decode_part(reply))
+            call = [b"REDRAFT", b"EXTEND", value.name, record] if start else store_call(value.name, record, 0, ())
+            state = await self.write(state, pack_calls([call] if following else [call, *value.effects]))
+            if not (start := following):
+                return state
 
 
 def _payload(reply: bytes) -> bytes:

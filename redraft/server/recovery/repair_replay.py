@@ -107,8 +107,9 @@ class ReplayFilter:
                 keys = self._keys(*call) if call[0] < len(self._databases) else []
                 self._needs_copy |= any(starmap(self._doubt, keys))
             effects = effects if admitted == calls else b"".join(_fragments(admitted))
-        # Doubts are not followed through a staged copy. After a lost meta record, the version may be too old.
-        self._needs_copy |= effects.startswith(INSTALL) or expected > old.version
+        # Doubts are not followed through staged data. After a lost meta record, the version may be too old.
+        is_adopted = old.staging and effects and not new.staging
+        self._needs_copy |= effects.startswith(INSTALL) or bool(is_adopted) or expected > old.version
         if expected > old.version and new.staging:
             effects = b""
         self._replication = (

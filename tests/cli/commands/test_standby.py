@@ -16,7 +16,7 @@ from redraft.keyspace.replication import Role
 from redraft.node.replication.coroutines import sleep
 from redraft.node.replication.standby.following import Following
 from redraft.node.status.metrics import scrape
-from redraft.shard.source_effects import unpack_calls
+from redraft.resp.parser import unpack_calls
 from support.command_line import redraft, redraft_json
 from support.cross_shard import A, B
 from support.regions import Regions

@@ -13,9 +13,9 @@ from redraft.commands.replication import DIVERGED, INSTALL, OUTDATED, apply_call
 from redraft.commands.table import TABLE
 from redraft.keyspace import bulk
 from redraft.keyspace.replication import INITIAL, Needs, Receipts, Role
+from redraft.resp.parser import unpack_calls
 from redraft.shard import cold_keys
 from redraft.shard.interceptors import pack_calls
-from redraft.shard.source_effects import unpack_calls
 from redraft.values.list import List
 from support.cross_shard import run, sharded_fleet, start
 from support.effects import (

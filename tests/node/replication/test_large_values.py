@@ -6,21 +6,20 @@ from unittest import mock
 
 import pytest
 
-from redraft.commands import replication
+from redraft.commands import staged_values
 from redraft.commands.dump_contents import content_of
 from redraft.commands.replication import INSTALL
 from redraft.commands.store_record import store_call
 from redraft.keyspace.database import Database
 from redraft.keyspace.replication import Role
-from redraft.node.replication import register
+from redraft.node.replication import register, renames
 from redraft.node.replication.coroutines import sleep
 from redraft.node.replication.stream import effect_log
-from redraft.node.transactions.multikey import effects as division
 from redraft.rdb import payload
 from redraft.rdb.formats import REDIS_8_8
+from redraft.resp.parser import unpack_calls
 from redraft.shard import encoding_steps, interceptors
 from redraft.shard.redis_effects import conversion, for_redis
-from redraft.shard.source_effects import unpack_calls
 from redraft.values import codec
 from redraft.values.hash import Hash
 from redraft.values.list import List
@@ -94,7 +93,7 @@ def test_a_rename_between_a_standbys_shards_decodes_it_only_at_its_destination()
 @pytest.fixture
 def limited(monkeypatch):
     """A standby with more shards than its source, a limit of 100 kB, and the effects of each of its transactions."""
-    for module in (interceptors, replication, division):
+    for module in (interceptors, staged_values, renames):
         monkeypatch.setattr(module, "MAX_VALUE_BYTES", 100_000)
     monkeypatch.setattr(interceptors, "LARGE_VALUE_BYTES", 1000)
     regions = Regions(west="one shard", east="one node")
@@ -121,8 +120,13 @@ def test_many_values_that_change_shards_need_neither_a_huge_transaction_nor_a_fu
     assert max(map(len, applied)) < 100_000
 
 
-@pytest.mark.parametrize("line", [f"COPY {A} {B}", f"RENAME {A} {B}", f"BITOP NOT {B} {A}"])
-def test_a_value_beyond_the_limit_is_not_encoded_and_causes_one_full_copy(limited, line):
-    with mock.patch.object(register, "decode_records", wraps=register.decode_records) as decode:
-        assert limited("INCR n", line, "INCR n").count(INSTALL) == 1
-    assert all(len(each.args[0]) < 100_000 for each in decode.call_args_list)
+def test_a_result_beyond_the_limit_is_not_encoded_and_causes_one_full_copy(limited):
+    assert limited("INCR n", f"BITOP NOT {B} {A}", "INCR n").count(INSTALL) == 1
+
+
+def test_a_renamed_value_beyond_the_limit_moves_in_portions(limited, monkeypatch):
+    monkeypatch.setattr(staged_values, "STAGED_BYTES", 50_000)
+    monkeypatch.setattr(staged_values, "PORTION_BYTES", 20_000)
+    applied = limited("INCR n", f"RENAME {A} {B}", "INCR n")
+    assert INSTALL not in applied
+    assert max(map(len, applied)) < 21_000

@@ -33,18 +33,14 @@ def history(random, skew):
         if kind == "move":
             source = owners[keys[0]]
             move = retried.pop(keys[0], number)
-            log(source, moves=((move, MoveStep.SEAL),))
+            log(source, moves=((move, number, MoveStep.SEAL),))
             yield True
             if (owner := random.choice(SHARDS)) == source:
-                log(source, moves=((move, MoveStep.UNSEAL),))
+                log(source, moves=((move, number, MoveStep.UNSEAL),))
                 retried[keys[0]] = move
             else:
-                log(owner, moves=((move, MoveStep.OWN),))
+                log(owner, moves=((move, number, MoveStep.OWN),))
                 owners[keys[0]] = owner
-                locked.difference_update(keys)
-                keys = []
-                yield True
-                log(source, moves=((move, MoveStep.GIVE),))
         elif len(shards) == 1 or kind == "local":
             commits[number] = keys, len(shards)
             for each in shards:
@@ -90,7 +86,7 @@ def batches(random, logs, max_records):
         batch, _ = merged.take()
         yield [*map(int, batch.commands.split())]
         if all(point.log_index == len(logs[shard]) for shard, point in batch.position.points.items()):
-            assert batch.position.ahead == {*batch.position.sealed} == batch.position.given == set()
+            assert batch.position.ahead == {*batch.position.sealed} == set()
             return
         merged = merge.Merge(batch.position) if random.random() < 0.05 else merged
     raise AssertionError("the merge is stuck")
@@ -132,22 +128,15 @@ def test_a_flush_comes_once_between_the_parts_and_must_cover_all_slots(slots):
         assert merged.take()[0].commands == b"a1 a2 flush b1 b2 library"
 
 
-@pytest.mark.parametrize(("max_bytes", "first", "rest"), [(999, b"1 ", b"2 3 4 5 6 "), (1, b"1 4 ", b"2 3 5 6 ")])
-def test_full_feeds_wait_within_a_limit_for_a_migration_s_commit(max_bytes, first, rest, monkeypatch):
-    monkeypatch.setattr(merge, "MAX_OVERFLOW_BYTES", max_bytes)
-
+def test_a_new_owner_waits_for_its_own_seal_and_for_nothing_later():
     def add(shard, *items):
         feed = merged.feeds[shard]
-        records = [
-            Record(at, 1, at, Effects([b"%d " % at]), moves=() if step is None else ((7, step),)) for at, step in items
-        ]
+        records = [Record(at, 1, time_us, Effects([b"%d " % at]), moves=moves) for at, time_us, *moves in items]
         feed.add(Page(records, records[-1].end, confirmed_us=99), 1)
         feed.is_full = True
 
     merged = merge.Merge(START)
-    add(1, (1, MoveStep.SEAL), (4, None))
-    add(2, (2, MoveStep.OWN), (3, None))
-    add(3, (5, None))
-    assert (merged.take()[0].commands, merged.overflowing) == (first, {merged.feeds[1]})
-    add(1, (6, MoveStep.GIVE))
-    assert merged.take()[0].commands == rest
+    add(1, (1, 11, (7, 1, MoveStep.SEAL)), (2, 12, (7, 1, MoveStep.UNSEAL)), (3, 13, (7, 2, MoveStep.SEAL)), (7, 17))
+    add(2, (4, 1, (7, 2, MoveStep.OWN)), (5, 15))
+    add(3, (6, 16))
+    assert (merged.take()[0].commands, merged.overflowing) == (b"1 2 3 4 5 6 7 ", set())

@@ -15,7 +15,7 @@ from redraft.node.replication.psync import histories
 from redraft.node.replication.stream.reader import Reader
 from redraft.node.replication.stream.records import GONE
 from redraft.rdb.file import FileReader, Key
-from redraft.shard.source_effects import unpack_calls
+from redraft.resp.parser import unpack_calls
 from support.cross_shard import A, B, C, D
 from support.regions import Regions
 

@@ -301,9 +301,10 @@ class MigrationTask:
         self._shard_ctx.shard.closed |= self._slots
         self._node.slots_changed.emit()
         self._shard_ctx.blocking.end_straddling(self._slots)
+        attempt = [b"%d" % self._attempt] if self._keyspace.library.replication.is_recording else []
         try:
             answer = yield self._for_source(
-                b"SEAL", pack_slots(self._move.slots), self._initial_slots(self._move.source)
+                b"SEAL", pack_slots(self._move.slots), self._initial_slots(self._move.source), *attempt
             )
         finally:
             self._shard_ctx.shard.closed -= self._slots

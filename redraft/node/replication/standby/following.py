@@ -26,8 +26,8 @@ from redraft.shard.source_effects import adds_data
 
 log = logging.getLogger("redraft.replication")
 
-IDLE_COMMIT_MS = 1000
-"""How often a position is stored without any effects."""
+IDLE_COMMIT_MS, UNCHANGED_COMMIT_MS = 1000, 60_000
+"""How often a position is stored without any effects, and if only its time has changed. The shards can then quiesce."""
 OUTCOME_POLL_MS = 20
 COMMIT_BYTES = 512 << 10
 """Waiting batches share a transaction of up to this size, since each costs a round of locks and fsyncs."""
@@ -98,7 +98,8 @@ class Following:
                 await self._register.update(lambda state: {"needs_copy": True} if state.role is Role.STANDBY else None)
             if (shortage := _SHORTAGES.get(error.text)) is not None:
                 self._progress.is_full = True
-                wanted = "a full copy beside its earlier data" if self._state.staging else "the source's next write"
+                is_copy = self._state.position is None or self._state.needs_copy
+                wanted = "a full copy beside its earlier data" if is_copy else "the source's next write"
                 raise CommandError(f"ERR the standby has no room for {wanted}, and continues once {shortage}") from None
             raise
         if self._progress.is_full and adds_data(effects, self._node.table):
@@ -184,9 +185,11 @@ class Following:
         progress = self._progress
         progress.lag_bytes = changes.lag_bytes + sum([len(each.commands) for each in changes.batches])
         for batch in changes.batches if is_stepwise else _joined(changes.batches):
-            is_due = self._node.monotonic_ms() >= self._written_ms + IDLE_COMMIT_MS
+            has_moved = self._state.position is None or self._state.position.points != batch.position.points
+            pause_ms = IDLE_COMMIT_MS if has_moved else UNCHANGED_COMMIT_MS
+            is_due = self._node.monotonic_ms() >= self._written_ms + pause_ms
             if batch.commands or is_due or batch.position.fence not in (0, self._examined_fence):
-                await self._write(batch.commands, position=batch.position)
+                await self._write(batch.commands, position=batch.position, staging=0)
             progress.lag_bytes, progress.complete_ms = (
                 progress.lag_bytes - len(batch.commands),
                 batch.position.complete_ms,

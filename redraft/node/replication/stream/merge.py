@@ -5,8 +5,8 @@ Three rules hold whatever the clocks say:
 * A shard's records keep their order, except that a COMMIT may move up to its PREPARE. Its keys were locked in between.
 * The parts of a transaction come together, after all its PREPAREs. Those preceded every COMMIT in real time, so the
   dependencies have no cycle, although shards may log their COMMITs in different orders.
-* A shard takes slots only after their previous owner has sealed them for the last time. A migration may seal and
-  unseal them repeatedly, and only the source's GIVE tells which seal was the last.
+* A shard takes slots only after their previous owner has sealed them in the same attempt. Earlier attempts may have
+  sealed and unsealed them.
 
 Otherwise the earliest record comes first, and a transaction has the time of its last PREPARE. A write thus follows
 those that were acknowledged before it began, unless the leaders' clocks differ by more than the time between them.
@@ -24,8 +24,6 @@ from redraft.keyspace.replication import NEW_SHARD, Needs, Point, Position
 from redraft.node.replication.stream.records import GONE, RECORD_BYTES, Batch, MoveStep, Page, Record, Step
 
 BATCH_BYTES = 128 << 10
-MAX_OVERFLOW_BYTES = 8 << 20
-"""How far to look ahead for a GIVE. Beyond this, later writes of other shards pass those of the new owner."""
 _COMMITS = (Step.COMMIT, Step.ONE_PHASE)
 
 
@@ -46,6 +44,8 @@ class Feed:
         """Whether it has no slots, and is not expected to get any."""
         self.is_full = False
         """Whether no more are fetched for now."""
+        self.preluded = 0
+        """How much of the first record's prelude has been passed on. A position does not include that."""
 
     def add(self, page: Page, round_number: int) -> None:
         """Append the records after `fetched`."""
@@ -63,7 +63,7 @@ class Feed:
     def pop(self) -> Record:
         """Remove the first record."""
         record = self.records.popleft()[0]
-        self.passed, self.size_bytes = record.end, self.size_bytes - record.size_bytes()
+        self.passed, self.size_bytes, self.preluded = record.end, self.size_bytes - record.size_bytes(), 0
         if record.step is Step.PREPARE:
             self.prepared.discard(record.transaction)
         elif record.step:
@@ -80,7 +80,7 @@ class Merge:
 
     def __init__(self, position: Position) -> None:
         self._cluster, self._complete_ms, self._fence = position.cluster, position.complete_ms, position.fence
-        self._ahead, self._sealed, self._given = {*position.ahead}, {**position.sealed}, {*position.given}
+        self._ahead, self._sealed = {*position.ahead}, {**position.sealed}
         self.feeds = {shard: Feed(shard, point) for shard, point in sorted(position.points.items())}
         self.overflowing: set[Feed] = set()
         """The feeds that must get more records although they are full."""
@@ -98,6 +98,11 @@ class Merge:
         self.overflowing.clear()
         while size < max_bytes and (feed := self._maybe_next()) is not None:
             record = feed.records[0][0]
+            if record.effects and feed.preluded < len(record.effects.prelude):
+                commands.append(record.effects.prelude[feed.preluded])
+                feed.preluded, size, needs = feed.preluded + 1, size + len(commands[-1]), needs | record.effects.needs
+                first_us, last_us = first_us or record.time_us, record.time_us
+                continue
             if (joined := _maybe_joined(parts := self._parts(feed, record))) is None:
                 if commands:
                     break
@@ -111,21 +116,15 @@ class Merge:
                 self._ahead.add((shard, part.log_index))
                 self._fence = self._fence if part.fence is None else part.fence
             self._ahead.discard((feed.shard, feed.pop().log_index))
-            for move, step in record.moves:
-                self._pass_move(feed.shard, move, step)
+            for move, attempt, step in record.moves:
+                if step is MoveStep.SEAL:
+                    self._sealed[move] = attempt
+                else:
+                    self._sealed.pop(move, None)
             if joined and not record.step and (plain := self._pop_plain(max_bytes - size, commands)):
                 size, last_us = size + plain[0], plain[1]
         times_ms = (first_us // 1000, last_us // 1000) if commands else ()
         return Batch(b"".join(commands), needs, self._position(), times_ms), size >= max_bytes
-
-    def _pass_move(self, shard: int, move: int, step: MoveStep) -> None:
-        if step is MoveStep.SEAL:
-            self._sealed[move] = shard
-        elif step is not MoveStep.GIVE:
-            self._sealed.pop(move, None)
-            self._given.discard(move)
-        elif move in self._sealed:
-            self._given.add(move)
 
     def _pop_plain(self, max_bytes: int, commands: list[bytes]) -> tuple[int, int] | None:
         """Append the next records while they only change keys of one shard, and so are ordered by time alone. Returns
@@ -165,8 +164,7 @@ class Merge:
             times_us = [_first_us(each) if each.records else each.confirmed_us for each in feeds if not each.is_dormant]
             self._complete_ms = max(self._complete_ms, min(times_us, default=0) // 1000)
         points = {each.shard: each.passed if each.records else each.fetched for each in feeds}
-        ahead, sealed = frozenset(self._ahead), {**self._sealed}
-        return Position(self._cluster, points, self._complete_ms, ahead, sealed, self._fence, frozenset(self._given))
+        return Position(self._cluster, points, self._complete_ms, frozenset(self._ahead), {**self._sealed}, self._fence)
 
     def _maybe_next(self) -> Feed | None:
         """The feed whose first record comes next, unless more must be fetched first."""
@@ -193,17 +191,16 @@ class Merge:
         if not (record.step or record.moves) or (feed.shard, record.log_index) in self._ahead:
             return feed
         visited.append(feed)
-        for move in [move for move, step in record.moves if step is MoveStep.OWN and move not in self._given]:
-            others = [each for each in self.feeds.values() if each is not feed]
-            steps = ((each, step) for each in others for own, _ in each.records for n, step in own.moves if n == move)
-            if (following := next(steps, None)) is None:
-                source = self.feeds.get(self._sealed.get(move, 0))
-                if source is None or source.size_bytes > MAX_OVERFLOW_BYTES:
-                    return self._maybe_room(others, visited)
-                self.overflowing.add(source)  # making room would let later writes pass
-                return None
-            if following[1] is not MoveStep.GIVE:
-                return self._maybe_ready(following[0], visited)
+        for move, attempt, step in record.moves:
+            if step is MoveStep.OWN and self._sealed.get(move) != attempt:
+                seal, others = (
+                    (move, attempt, MoveStep.SEAL),
+                    [each for each in self.feeds.values() if each is not feed],
+                )
+                for each in others:
+                    if any(seal in own.moves for own, _ in each.records):
+                        return self._maybe_ready(each, visited)
+                return self._maybe_room(others, visited)
         number, feeds = record.transaction, [*map(self.feed, record.shards)]
         if record.step is Step.PREPARE:
             if any(number in each.prepared for each in feeds if each is not feed):

@@ -98,12 +98,22 @@ class Recording:
 
     def _note_migrations(self, record: Record, new: Ownership) -> None:
         old, self._ownership = self._ownership or _NEVER_MIGRATED, new
-        owned = [{move for move, each in own.coming.items() if each.is_owned} for own in (old, new)]
-        moves = [(move, MoveStep.SEAL) for move in new.leaving if move not in old.leaving]
-        for move, each in (old.leaving | new.leaving).items():
-            was_given = move in old.leaving and old.leaving[move].is_transferred
-            if not was_given and (each.is_transferred or move not in new.leaving):
-                moves.append((move, MoveStep.UNSEAL if each.slots and new.owns(each.slots[0][0]) else MoveStep.GIVE))
-        record.moves = (*moves, *[(move, MoveStep.OWN) for move in sorted(owned[1] - owned[0])])
+        before, after = _sealed(old), _sealed(new)
+        ended = before.keys() - after.keys()
+        steps = (
+            (MoveStep.UNSEAL, {each for each in ended if new.owns(before[each])}),
+            (MoveStep.SEAL, after.keys() - before.keys()),
+            (MoveStep.OWN, _owned(new) - _owned(old)),
+        )
+        record.moves = tuple((*each, step) for step, attempts in steps for each in sorted(attempts))
         record.last_epoch = new.epoch if self._has_slots and not has_slots(new) else 0
         self._has_slots = has_slots(new)
+
+
+def _sealed(ownership: Ownership) -> dict[tuple[int, int], int]:
+    """The first slot of each outgoing migration, by its number and attempt."""
+    return {(move, each.attempt): each.slots[0][0] for move, each in ownership.leaving.items() if each.slots}
+
+
+def _owned(ownership: Ownership) -> set[tuple[int, int]]:
+    return {(move, each.attempt) for move, each in ownership.coming.items() if each.is_owned}

@@ -21,7 +21,7 @@ class Step(enum.IntEnum):
 class MoveStep(enum.IntEnum):
     """An entry's part in a migration (`keyspace.ownership`)."""
 
-    SEAL, UNSEAL, GIVE, OWN = range(4)
+    SEAL, UNSEAL, OWN = range(3)
 
 
 class Record(msgspec.Struct, array_like=True, gc=False, omit_defaults=True):
@@ -38,8 +38,8 @@ class Record(msgspec.Struct, array_like=True, gc=False, omit_defaults=True):
     """Those of its transaction."""
     slots: int = 0
     """If it flushes or swaps databases, how many slots its shard has."""
-    moves: tuple[tuple[int, MoveStep], ...] = ()
-    """Its steps of migrations, each after the migration's number."""
+    moves: tuple[tuple[int, int, MoveStep], ...] = ()
+    """Its steps of migrations, each after the numbers of the migration and its attempt."""
     last_epoch: int = 0
     """The shard's epoch, if it has now handed over its last slots."""
     fence: int | None = None
@@ -58,8 +58,9 @@ class Record(msgspec.Struct, array_like=True, gc=False, omit_defaults=True):
 
     def size_bytes(self) -> int:
         """About its encoded size."""
-        effects = self.effects
-        return RECORD_BYTES + (0 if effects is None else sum(map(len, effects.pieces)) + len(effects.library))
+        if (effects := self.effects) is None:
+            return RECORD_BYTES
+        return RECORD_BYTES + sum(map(len, (effects.library, *effects.pieces, *effects.prelude)))
 
 
 class Page(msgspec.Struct, array_like=True):

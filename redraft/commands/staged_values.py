@@ -1,0 +1,121 @@
+"""The internal commands with which a standby moves values between its shards (`node.replication.renames`)."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import msgspec
+
+import redraft.commands.internal  # noqa: F401 - declares the container
+from redraft.commands import errors, parse
+from redraft.commands.context import Context
+from redraft.commands.events import Call, Event
+from redraft.commands.replication import MAX_VALUE_BYTES, TOO_MUCH_TO_MOVE
+from redraft.commands.table import command
+from redraft.errors import CommandError
+from redraft.keyspace import bulk
+from redraft.keyspace.replication import encode
+from redraft.levels import OUTGOING_STREAM
+from redraft.resp.reply import OK, Status
+from redraft.slots import key_slot
+from redraft.values import codec
+from redraft.values.stream import Stream
+
+READ_RECORDS, READ_PORTION, ADOPT = ([b"REDRAFT", name] for name in (b"RECORDS", b"PORTION", b"ADOPT"))
+STAGED_BYTES = 512 << 10
+"""A value that takes more memory is moved in portions."""
+PORTION_MEMBERS, PORTION_BYTES = 4000, 512 << 10
+
+_internal = partial(command, group="server", since="7.0.0", internal=True, level=OUTGOING_STREAM)
+
+
+class Found(msgspec.Struct, frozen=True, array_like=True):
+    """An element of the reply to `READ_RECORDS`."""
+
+    database: int
+    key: bytes
+    size_bytes: int
+    record: bytes
+    """Empty for a value beyond `STAGED_BYTES`."""
+
+
+class Part(msgspec.Struct, frozen=True, array_like=True):
+    """The reply to `READ_PORTION` of the shard that has the key. The other replies are empty."""
+
+    record: bytes
+    following: int
+    """The start of the next portion, or 0 after the last."""
+
+
+decode_records, decode_part = msgspec.msgpack.Decoder(list[Found]).decode, msgspec.msgpack.Decoder(Part).decode
+
+
+@_internal(
+    "REDRAFT RECORDS", -3, flags="readonly admin",
+    summary="Get the records of keys in all databases, even if they have expired: <key> [<key> ...]",
+)  # fmt: skip
+def read_records(context: Context, argv: list[bytes]) -> bytes:
+    hidden, databases = context.keyspace.hidden(), context.keyspace.visible_databases()
+    keys = [key for key in argv[2:] if key_slot(key) not in hidden]
+    sizes = {
+        (number, key): bulk.estimated_bytes(each, key)
+        for number, each in databases.items()
+        for key in keys
+        if key in each
+    }
+    if sum([size for size in sizes.values() if size <= STAGED_BYTES]) > MAX_VALUE_BYTES:
+        raise CommandError(TOO_MUCH_TO_MOVE)
+    return encode(
+        [
+            Found(number, key, size, databases[number].record(key) if size <= STAGED_BYTES else b"")
+            for (number, key), size in sizes.items()
+        ]
+    )
+
+
+@_internal(
+    "REDRAFT PORTION", 5, flags="readonly admin",
+    summary="Get a portion of a value, even if it has expired: <database> <key> <start>",
+)  # fmt: skip
+def read_portion(context: Context, argv: list[bytes]) -> bytes:
+    number, key, start = parse.positive(argv[2]), argv[3], parse.positive(argv[4])
+    database = context.keyspace.databases.get(number)
+    if database is None or key_slot(key) in context.keyspace.hidden() or (value := database.peek(key)) is None:
+        return b""
+    deadline_ms = database.deadline(key)
+    portion, found = next(bulk.portions(b"", key, value, deadline_ms, PORTION_MEMBERS, PORTION_BYTES, start))
+    if isinstance(value, Stream):
+        return encode(_stream_part(value, deadline_ms, portion))
+    return encode(Part(found.records[0], portion.end if portion.end < bulk.length_of(value) else 0))
+
+
+def _stream_part(stream: Stream, deadline_ms: int | None, portion: bulk.Portion) -> Part:
+    """The first portion has all groups and producers. Their positions depend on how a replica stores them, which may
+    change between two calls."""
+    end = min(portion.end, stream.size)
+    part = stream.portion(portion.start, end if portion.start or end < stream.size else stream.positions)
+    if not portion.start and end < stream.size:
+        part.join(stream.portion(stream.size, stream.positions))
+    return Part(codec.encode(part, deadline_ms), end if end < stream.size else 0)
+
+
+def _events(call: Call) -> None:
+    if call.changed:
+        call.events.append(Event("g", call.argv[4], call.database, call.argv[2]))
+
+
+@_internal(
+    "REDRAFT ADOPT", 5, flags="write denyoom admin", keys=(2, 2, 1), access="OW update", events=_events,
+    summary="Replace a key by a value that a standby has staged: <key> <staged key> <event>",
+)  # fmt: skip
+def adopt(context: Context, argv: list[bytes]) -> Status:
+    key, name, staging = argv[2], argv[3], context.keyspace.library.replication.staging
+    if not staging or (value := (staged := context.keyspace.ensure_database(staging)).peek(name)) is None:
+        raise CommandError(errors.NO_SUCH_KEY)
+    deadline_ms = staged.deadline(name)
+    staged.take(name)
+    context.delete(key)
+    context.db.put(key, value, keeps_deadline=False)
+    if deadline_ms is not None:
+        context.db.set_deadline(key, deadline_ms)
+    return OK
