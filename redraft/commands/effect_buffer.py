@@ -13,7 +13,7 @@ Four effects are no commands, and exist only inside REDRAFT APPLY:
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Iterator, Sequence
 
 from redraft.keyspace.replication import Needs
 from redraft.values import codec
@@ -23,6 +23,10 @@ TRANSLATION, FIELD_TTLS, JSON, FULL_COPY = map(int, (Needs.TRANSLATION, Needs.FI
 """As integers, since an operation on flags costs several calls."""
 _NEEDS_BY_TAG = {codec.TAG_EXPIRING_HASH: FIELD_TTLS, codec.TAG_JSON: JSON}
 _NO_DATABASE = -1
+
+
+class IncompleteEffectsError(Exception):
+    """Effects that are encoded after their entry cannot be finished, so followers need a full copy."""
 
 
 class EffectBuffer:
@@ -44,8 +48,8 @@ class EffectBuffer:
         """The one that it has selected."""
         self.pieces = [self.calls]
         self.library: list[Call] = []
-        self.preludes: list[Generator[list[Call], None, bool]] = []
-        """Steps that yield the prelude, and return whether it is complete."""
+        self.preludes: list[Iterator[list[Call]]] = []
+        """Steps that each yield some of the prelude, or nothing."""
         self.has_new_indexes, self.needs = False, 0
         self.is_verbatim, self.verbatim_length = True, 0
         """If this holds and `calls` has this length, each command of the entry is its own effect."""

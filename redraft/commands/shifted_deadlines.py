@@ -7,10 +7,10 @@ with field TTLs is sent whole, and is encoded at the latest just before it chang
 
 from __future__ import annotations
 
-from collections.abc import Collection, Generator, Iterator
+from collections.abc import Collection, Iterator
 from itertools import compress
 
-from redraft.commands.effect_buffer import FIELD_TTLS, TRANSLATION, Call, EffectBuffer
+from redraft.commands.effect_buffer import FIELD_TTLS, TRANSLATION, Call, EffectBuffer, IncompleteEffectsError
 from redraft.commands.replication import MAX_VALUE_BYTES
 from redraft.commands.store_record import STORE
 from redraft.keyspace.bulk import estimated_bytes
@@ -52,17 +52,16 @@ class _ShiftedDeadlines:
     def on_replace(self, number: int) -> None:
         pass
 
-    def steps(self) -> Generator[list[Call], None, bool]:
-        """Yield effects, possibly none, each time beginning with SELECT. Returns whether those were all."""
+    def steps(self) -> Iterator[list[Call]]:
+        """Yield effects, possibly none, each time beginning with SELECT. Raises IncompleteEffectsError."""
         self._keyspace.observe(self)
         try:
             yield []
             for _ in self._work():
                 if not self._is_complete or self._size_bytes > MAX_VALUE_BYTES:
-                    return False
+                    raise IncompleteEffectsError
                 calls, self._calls = self._calls, {}
                 yield [call for number, some in calls.items() for call in ((b"SELECT", b"%d" % number), *some)]
-            return True
         finally:
             self._keyspace.stop_observing(self)
 

@@ -12,13 +12,15 @@ from typing import cast
 from redraft.commands import errors
 from redraft.commands.command import Command, Handler, Kind, Reply, RunHandler
 from redraft.commands.context import Context
-from redraft.commands.effect_buffer import FULL_COPY, Call, EffectBuffer, record_value
+from redraft.commands.effect_buffer import FULL_COPY, Call, EffectBuffer, IncompleteEffectsError, record_value
 from redraft.commands.effect_rules import RULES, Named, Rewrite, Rule
 from redraft.commands.joined import Joined
 from redraft.commands.replication import MAX_VALUE_BYTES, is_fenced
 from redraft.errors import CommandError
 from redraft.keyspace.bulk import estimated_bytes
 from redraft.keyspace.cold.marker import Cold
+from redraft.keyspace.cold.store import ColdReadError
+from redraft.keyspace.cold.stored_pages import StoredPages
 from redraft.keyspace.database import Database
 from redraft.keyspace.indexes import encode_definitions
 from redraft.keyspace.replication import Effects
@@ -30,6 +32,7 @@ from redraft.shard.mixed import READ, Mixed
 from redraft.slots import key_slot
 from redraft.values import codec
 from redraft.values.pages.paged import Paged
+from redraft.values.value import AnyValue
 
 log = logging.getLogger("redraft.shard")
 
@@ -155,8 +158,8 @@ class EffectRecorder(Interceptor):
         else:
             pieces = self._encode(buffer.pieces)
         effects, self._joinable = Effects(pieces, library, buffer.needs), []
-        if buffer.preludes:
-            self.unfinished = _add_prelude(effects, buffer.preludes, self.unfinished)
+        if self._frozen or buffer.preludes:
+            self.unfinished, self._frozen = _complete(effects, buffer.pieces, self._frozen, buffer.preludes), []
         buffer.clear()
         return effects
 
@@ -164,11 +167,7 @@ class EffectRecorder(Interceptor):
         for joined, calls, run in reversed(self._joinable):
             if call := joined.maybe_call(cast("list[list[bytes]]", calls[run])):
                 calls[run] = [call]
-        if not self._frozen:
-            return [*map(pack_calls, pieces)]
-        encoded = [b""] * len(pieces)
-        self.unfinished, self._frozen = _fill_in(encoded, pieces, self._frozen), []
-        return encoded
+        return [b""] * len(pieces) if self._frozen else [*map(pack_calls, pieces)]
 
     def wrap(self, command: Command, handler: Handler, run: RunHandler | None) -> tuple[Handler, RunHandler | None]:
         rule = RULES.get(command.name, Rule.FINAL_STATE)
@@ -243,10 +242,10 @@ class EffectRecorder(Interceptor):
                 buffer.needs |= FULL_COPY
             elif size > LARGE_VALUE_BYTES and copied is not None and (number, key) != (context.database, copied):
                 context.add_effect(b"COPY", copied, key, b"DB", b"%d" % number, b"REPLACE")
-            elif size <= LARGE_VALUE_BYTES or value is None or isinstance(value, bytes | Cold | Paged):
+            elif size <= LARGE_VALUE_BYTES or value is None or isinstance(value, bytes | Cold):
                 record_value(buffer, number, key, b"" if value is None else database.record(key), b"0", b"grestore")
             else:
-                pieces = codec.frozen_pieces(codec.freeze(value), database.deadline(key))
+                pieces = _frozen_pieces(value, database.deadline(key), keyspace.cold_store.pages)
                 record_value(buffer, number, key, next(pieces), b"0", b"grestore")
                 buffer.calls[-1] = call = [*buffer.calls[-1]]
                 self._frozen.append((call, pieces))
@@ -264,26 +263,35 @@ class EffectRecorder(Interceptor):
             self._buffer.select(keyspace.number_of(database)).append((b"DEL", *keys))
 
 
-def _fill_in(pieces: list[bytes], calls: list[list[Call]], frozen: list[_Frozen]) -> Generator[None, None, None]:
-    for call, rest in frozen:
-        call[3] = b"".join([call[3], *(yield from collected(rest))])
-    pieces[:] = map(pack_calls, calls)
+def _frozen_pieces(value: AnyValue, deadline_ms: int | None, pages: StoredPages) -> Iterator[bytes]:
+    """A value's record as of the first piece. Raises IncompleteEffectsError."""
+    pin, rewrites = (object(), None), pages.rewrites
+    if is_paged := isinstance(value, Paged):
+        pages.pins[pin] = [snapshot := value.copy()]
+        value = cast(AnyValue, snapshot)
+    try:
+        for piece in codec.frozen_pieces(codec.freeze(value), deadline_ms):
+            yield piece
+            if is_paged and pages.rewrites != rewrites:
+                raise IncompleteEffectsError
+    finally:
+        pages.pins.pop(pin, None)
 
 
-def _add_prelude(
-    effects: Effects, preludes: list[Generator[list[Call], None, bool]], rest: Generator[None, None, None] | None
+def _complete(
+    effects: Effects, calls: list[list[Call]], frozen: list[_Frozen], preludes: list[Iterator[list[Call]]]
 ) -> Generator[None, None, None]:
-    pieces = []
-    for steps in preludes:
-        try:
-            while True:
-                if calls := next(steps):
-                    pieces.append(pack_calls(calls))
-                yield
-        except StopIteration as end:
-            effects.needs |= 0 if end.value else FULL_COPY
-    effects.prelude = () if effects.needs & FULL_COPY else tuple(pieces)
-    yield from rest or ()
+    prelude = []
+    try:
+        for some in chain(*preludes):
+            prelude += [pack_calls(some)] if some else []
+            yield
+        for call, rest in frozen:
+            call[3] = b"".join([call[3], *(yield from collected(rest))])
+    except (IncompleteEffectsError, ColdReadError):
+        effects.needs |= FULL_COPY
+    else:
+        effects.pieces, effects.prelude = [*map(pack_calls, calls)] if frozen else effects.pieces, tuple(prelude)
 
 
 class _TouchedKeys:

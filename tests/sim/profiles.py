@@ -84,6 +84,7 @@ PROFILES: dict[str, dict[str, Any]] = {
     },
     # These follow "standby".
     "fixed-roles": {"changes_roles": False},
+    "large-moves": {"stages_renames": True, "shifts_deadlines": True},
     "role-changes": {"changes_roles": True},
     "switchovers": {"changes_roles": True, "procedures": ("switch_over",), "procedure_interval_ns": 3 * SECOND},
     "promotions": {"changes_roles": True, "procedures": ("promote",), "procedure_interval_ns": 5 * SECOND},

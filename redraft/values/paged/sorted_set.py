@@ -56,6 +56,12 @@ class PagedSortedSet(PagedMembers, SortedSet):
         self.scores += scores.values()
         self._longest = max(self._longest, longest(scores))
 
+    def join(self, other: SortedSet) -> None:
+        self.extend(other.members)
+        self.scores += other.scores
+        self._sort_keys.change([], [*other._order])
+        self._longest, self.compact = max(self._longest, other._longest), self.compact and other.compact
+
     def _remove_at(self, positions: list[int], members: list[bytes]) -> None:
         self._sort_keys.change(list(map(sort_key_of, self.pick(self.scores, positions), members)), [])
         super()._remove_at(positions, members)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from random import Random
+from unittest import mock
 
 import pytest
 
@@ -13,11 +14,13 @@ from redraft.commands.replication import DIVERGED, INSTALL, OUTDATED, apply_call
 from redraft.commands.table import TABLE
 from redraft.keyspace import bulk
 from redraft.keyspace.replication import INITIAL, Needs, Receipts, Role
+from redraft.node.replication.coroutines import Task
+from redraft.node.transactions.participant.outcomes import Outcomes
 from redraft.resp.parser import unpack_calls
 from redraft.shard import cold_keys
 from redraft.shard.interceptors import pack_calls
 from redraft.values.list import List
-from support.cross_shard import run, sharded_fleet, start
+from support.cross_shard import A, B, key_in, run, sharded_fleet, start
 from support.effects import (
     LIBRARY,
     STRATEGIES,
@@ -291,3 +294,17 @@ def test_a_standby_whose_clock_is_behind_keeps_the_times_of_deliveries() -> None
     assert not apply(copy, drain(recorded))
     assert state_of(copy) == state_of(source)
     assert copy.connect()("XPENDING", "s", "g", "-", "+", "1") == [[b"1-0", b"c", 0, 1]]
+
+
+@pytest.mark.parametrize(("effect", "waits"), [(f"SET {B} 2", False), (f"MOVE {B} 1", True), ("SWAPDB 0 1", True)])
+def test_a_batch_in_doubt_delays_only_reads_of_what_it_may_change(effect, waits):
+    fleet, other = sharded_fleet(), key_in(0, "other")
+    assert not apply(fleet, f"MSET {A} 1 {other} 1", role=Role.STANDBY)
+    service, effects = fleet[1].node.replication, pack_calls([each.encode().split() for each in (f"SET {A} 2", effect)])
+    with mock.patch.object(Outcomes, "_log"):
+        Task(fleet[1].node, service.register.write(service.status.state, effects))
+        fleet.pass_time(100)
+        assert all(each.shard.keyspace.ledger.prepared for each in fleet[1].node.shards)
+        assert run(fleet, f"GET {A}") == []
+        assert run(fleet, f"GET {key_in(1, 'other')}") == ([] if waits else [None])
+        assert run(fleet, f"GET {other}") == ([] if effect.startswith("SWAP") else [b"1"])

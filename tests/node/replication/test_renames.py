@@ -10,10 +10,12 @@ import pytest
 from redraft.commands import staged_values
 from redraft.commands.replication import DIVERGED, TOO_MUCH_TO_MOVE
 from redraft.keyspace.cache import paging
-from redraft.keyspace.replication import Role
+from redraft.keyspace.replication import Needs, Role
 from redraft.node.replication import register, renames
-from redraft.node.replication.coroutines import Task
+from redraft.node.replication.coroutines import Task, sleep
+from redraft.node.replication.stream import effect_log
 from redraft.shard import interceptors
+from redraft.shard.encoding_steps import finished
 from redraft.values.pages.paged import Paged
 from support.cross_shard import A, B, C, D
 from support.effects import apply, contents_of, drain, finish, record, state_of
@@ -57,9 +59,7 @@ def grow(client, kind, key, numbers):
 @pytest.mark.parametrize("kind", GROWTH)
 def test_any_batch_leaves_the_standby_equal_to_its_source(kind, is_staged, request, monkeypatch):
     monkeypatch.setattr(interceptors, "LARGE_VALUE_BYTES", 0)  # a COPY is then its own effect
-    monkeypatch.setattr(
-        interceptors, "_fill_in", lambda *arguments, fill=interceptors._fill_in: iter([*fill(*arguments)])
-    )
+    monkeypatch.setattr(effect_log, "MAX_UNFINISHED", 0)
     if is_staged:
         request.getfixturevalue("staged")
     random, source, copy = Random(kind), World(), standby()
@@ -135,14 +135,37 @@ def test_a_promotion_between_two_portions_drops_them(staged):
     assert state_of(world) == before
 
 
-def test_the_followers_of_a_standby_get_the_value_and_no_hidden_key(staged):
-    world, follower = standby(f"SADD {A} x y z"), World()
-    assert not apply(follower, f"SADD {B} old", role=Role.STANDBY)
-    assert not apply(world, f"RENAME {A} {D}")
-    recorded = record(world)
-    assert not apply(world, f"RENAME {D} {A}")
-    assert not apply(follower, drain(recorded))
-    assert contents_of(follower).keys() == {(b"0", A.encode()), (b"0", B.encode())}
+@pytest.mark.parametrize("is_rewritten", [False, True])
+def test_the_followers_of_a_standby_get_a_paged_value_in_steps_and_no_hidden_key(staged, is_rewritten, monkeypatch):
+    monkeypatch.setattr(interceptors, "LARGE_VALUE_BYTES", 0)
+    world = standby(*[f"SADD {D} m{n}" for n in range(300)], paged_value_size=1000, page_size=128)
+    follower, recorded, pages = standby(), record(world), world.node.shards[0].shard.keyspace.cold_store.pages
+    unfinished, original = [], register.decode_part
+
+    def page_staged_value(data):
+        if (database := world.node.shards[0].shard.keyspace.databases.get(16)) and database.size:
+            database.footprint.resized[A.encode()] = None
+            paging.convert_resized(database)
+        return original(data)
+
+    with (
+        mock.patch.object(effect_log, "in_steps", lambda node, steps: unfinished.append(steps) or pause(node)),
+        mock.patch.object(register, "decode_part", page_staged_value),
+    ):
+        assert not apply(world, f"RENAME {D} {A}")
+    assert pages.pins
+    assert not apply(world, f"SREM {A} m1")
+    pages.rewrites += is_rewritten
+    finished(*unfinished)
+    assert (pages.pins, bool(recorded[0].needs & Needs.FULL_COPY)) == ({}, is_rewritten)
+    if not is_rewritten:
+        assert not apply(follower, drain(recorded))
+        assert contents_of(follower).keys() == {(b"0", A.encode())}
+        assert state_of(follower) == state_of(world)
+
+
+async def pause(node):
+    await sleep(node, 60_000)
 
 
 def test_repeated_moves_of_one_value_count_toward_the_limit(staged, monkeypatch):

@@ -283,3 +283,15 @@ def test_replicas_that_started_behind_a_fence_speculate_without_it_after_a_promo
     regions.call("west", "REDRAFT STANDBY PROMOTE")
     regions.pass_time(1000)
     assert regions.call("west", "MULTI", f"INCR {A}", f"INCR {A}", f"INCR {B}", "EXEC") == [1, 2, 1]
+
+
+def test_an_idle_standby_quiesces_and_still_knows_until_when_it_is_complete():
+    regions, _, east = pair(east="replicated")
+    regions.pass_time(3000)
+    version = regions.status("east").state.version
+    regions.pass_time(8000)
+    assert regions.status("east").state.version == version
+    assert all(each.is_quiesced for node in regions.nodes("east") for each in node.shards[1:])
+    regions.is_cut, cut_ms = True, regions.nodes("west")[0].now_ms
+    regions.pass_time(8000)
+    assert cut_ms - 1000 < east("REDRAFT STANDBY PROMOTE") <= cut_ms

@@ -13,7 +13,9 @@ from random import Random
 from typing import Any
 from unittest.mock import patch
 
+from redraft.commands import shifted_deadlines, staged_values
 from redraft.keyspace.replication import ReplicationState, Role
+from redraft.node.placement.migration import task
 from redraft.node.replication.standby import driver, following
 from redraft.node.replication.stream import effect_log, merge, reader
 from sim.backup_cuts import check_restores
@@ -54,7 +56,12 @@ STEP_FAULT_SHARE = 0.2
 INTERVALS = ((reader, "BUSY_POLL_MS"), (reader, "IDLE_POLL_MS"), (driver, "REPORT_MS"), (following, "IDLE_COMMIT_MS"))
 INTERVAL_FACTORS = (1, 4, 4, 4)
 """Most runs poll less often than a server, since that takes much of their CPU time."""
-SIZES = ((merge, ("BATCH_BYTES",)), (reader, ("ROUND_BYTES", "MIN_PAGE_BYTES")), (effect_log, ("CACHED_BYTES",)))
+SIZES = (
+    (merge, ("BATCH_BYTES",)),
+    (reader, ("ROUND_BYTES", "MIN_PAGE_BYTES")),
+    (effect_log, ("CACHED_BYTES",)),
+    (shifted_deadlines, ("STEP_KEYS", "STEP_BYTES")),
+)
 """Each group is tiny in half of the runs: batches then end after any record, feeds fill up, and files are read."""
 
 
@@ -112,6 +119,7 @@ class PairRun:
         new = region.state
         if old.staging and new.position not in (None, old.position) and (old.needs_copy or not old.position):
             self.counts["repeated copies" if old.position else "first copies"] += 1
+        self.counts["staged renames"] += bool(new.staging and not old.staging and new.position and not new.needs_copy)
         if (new.role, new.accepted, new.staging) == (old.role, old.accepted, old.staging):
             return
         region.cluster.note_event(None, f"{region.name} has {new}")
@@ -181,6 +189,10 @@ def _stream_constants(seed: int) -> Iterator[None]:
             size_bytes = random.choice((0, 0, 1, 500))
             for name in names if size_bytes else ():
                 patches.enter_context(patch.object(module, name, size_bytes))
+        if parameter("stages_renames", random.random() < 0.5):
+            patches.enter_context(patch.multiple(staged_values, STAGED_BYTES=0, PORTION_MEMBERS=3))
+        if parameter("shifts_deadlines", random.random() < 0.5):  # shards' clocks rarely differ by a second
+            patches.enter_context(patch.object(task, "CLOCK_TOLERANCE_MS", 0))
         yield
 
 

@@ -29,6 +29,7 @@ OTHER_WRITES = (
     "PEXPIRE {a}:count {ms}", "RPUSH {a}:list {n} {ms}", "BLMOVE {a}:list {b}:list LEFT RIGHT 0.5", "LPOP {a}:list",
     "SADD {a}:set {n} a b c", "SPOP {a}:set 2", "SUNIONSTORE {a}:set {a}:set {b}:set", "XADD {a}:log MAXLEN 3 * n {n}",
     "HSETEX {a}:hash PX {ms} FIELDS 1 f{ms} {n}", "HINCRBY {a}:hash f{ms} 1", "COPY {a}:hash {b}:hash DB 1 REPLACE",
+    "RENAME {a}:list {b}:list", "RENAME {a}:set {b}:set", "RENAME {a}:hash {b}:hash", "RENAME {a}:log {b}:log",
 )  # fmt: skip
 """Only the comparisons of the clusters check these."""
 
