@@ -108,9 +108,10 @@ def apply_call(expected: int, state: ReplicationState, effects: bytes) -> list[b
 
 def _footprint(named: Footprint, argv: list[bytes], database: int) -> Footprint:
     """Reads of other keys need not wait for a batch that is committing, or is in doubt."""
-    if is_state_change(argv):
+    state = decode_state(argv[3])
+    if state.role is not Role.STANDBY or argv[4].startswith(INSTALL):
         return Footprint(writes=[ALL_DATABASES])
-    return Footprint(writes=[] if decode_state(argv[3]).staging else written_scopes(argv[4]))
+    return Footprint(writes=[] if state.staging else written_scopes(argv[4]))
 
 
 @_internal(

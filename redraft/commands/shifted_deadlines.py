@@ -10,34 +10,37 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from itertools import compress
 
-from redraft.commands.effect_buffer import FIELD_TTLS, TRANSLATION, Call, EffectBuffer, IncompleteEffectsError
+from redraft.commands.context import Context
+from redraft.commands.effect_buffer import FIELD_TTLS, TRANSLATION, Call, IncompleteEffectsError
 from redraft.commands.replication import MAX_VALUE_BYTES
 from redraft.commands.store_record import STORE
 from redraft.keyspace.bulk import estimated_bytes
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.database import Database
-from redraft.keyspace.keyspace import Keyspace
 from redraft.slots import key_slot, slots_of
 from redraft.values import codec
 
 STEP_KEYS, STEP_BYTES = 2000, 128 << 10
 
 
-def record_deadlines(effects: EffectBuffer, keyspace: Keyspace, slots: frozenset[int]) -> None:
+def record_deadlines(context: Context, slots: frozenset[int]) -> None:
     """Record all deadlines in some slots, as they are now."""
+    effects, keyspace = context.effects, context.keyspace
+    assert effects is not None
     if any(each.field_deadlines.size for each in keyspace.databases.values()):
         effects.needs |= TRANSLATION | FIELD_TTLS
     if keyspace.idempotency_records.size:
         effects.needs |= TRANSLATION
-    effects.preludes.append(steps := _ShiftedDeadlines(keyspace, slots).steps())
+    effects.preludes.append(steps := _ShiftedDeadlines(context, slots).steps())
     next(steps)
 
 
 class _ShiftedDeadlines:
     """Implements `keyspace.Observer`."""
 
-    def __init__(self, keyspace: Keyspace, slots: frozenset[int]) -> None:
-        self._keyspace, self._slots = keyspace, slots
+    def __init__(self, context: Context, slots: frozenset[int]) -> None:
+        self._keyspace = keyspace = context.keyspace
+        self._context, self._slots = context, slots
         self._numbers = {database: number for number, database in keyspace.databases.items()}
         self._deadlines = {each: [*map(dict.copy, filter(None, each.deadlines.segments))] for each in keyspace.parts()}
         self._hashes = {each: {*each.field_deadlines.firsts} for each in self._numbers if each.field_deadlines.size}
@@ -57,13 +60,17 @@ class _ShiftedDeadlines:
         self._keyspace.observe(self)
         try:
             yield []
+            self._check()
             for _ in self._work():
-                if not self._is_complete or self._size_bytes > MAX_VALUE_BYTES:
-                    raise IncompleteEffectsError
                 calls, self._calls = self._calls, {}
                 yield [call for number, some in calls.items() for call in ((b"SELECT", b"%d" % number), *some)]
+                self._check()
         finally:
             self._keyspace.stop_observing(self)
+
+    def _check(self) -> None:
+        if not self._is_complete or self._size_bytes > MAX_VALUE_BYTES or self._context.keyspace is not self._keyspace:
+            raise IncompleteEffectsError
 
     def _work(self) -> Iterator[None]:
         visited = stepped_bytes = 0

@@ -241,7 +241,7 @@ def own(context: Context, argv: list[bytes]) -> Reply:
         context.set_replication(sources.replication)
     context.keyspace.ownership = _require_ownership(context).own(move := parse.positive(argv[2]))
     if context.effects is not None and parse.integer(argv[5]):
-        record_deadlines(context.effects, context.keyspace, in_ranges(context.keyspace.ownership.coming[move].slots))
+        record_deadlines(context, in_ranges(context.keyspace.ownership.coming[move].slots))
     return OK
 
 

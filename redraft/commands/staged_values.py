@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from itertools import islice
 
 import msgspec
 
@@ -20,6 +21,8 @@ from redraft.resp.reply import OK, Status
 from redraft.slots import key_slot
 from redraft.values import codec
 from redraft.values.stream import Stream
+from redraft.values.stream_groups import SEEN
+from redraft.values.stream_node import MAX_ID
 
 READ_RECORDS, READ_PORTION, ADOPT = ([b"REDRAFT", name] for name in (b"RECORDS", b"PORTION", b"ADOPT"))
 STAGED_BYTES = 512 << 10
@@ -39,15 +42,25 @@ class Found(msgspec.Struct, frozen=True, array_like=True):
     """Empty for a value beyond `STAGED_BYTES`."""
 
 
+class Cursor(msgspec.Struct, frozen=True, array_like=True):
+    """Where a portion starts. Unlike a stream's own positions, it does not depend on how a replica stores the value."""
+
+    position: int = 0
+    group: bytes | None = None
+    """After a stream's entries, the next group."""
+    min_id: bytes = b"0"
+    """The number of its next pending entry."""
+
+
 class Part(msgspec.Struct, frozen=True, array_like=True):
     """The reply to `READ_PORTION` of the shard that has the key. The other replies are empty."""
 
     record: bytes
-    following: int
-    """The start of the next portion, or 0 after the last."""
+    following: Cursor | None
 
 
 decode_records, decode_part = msgspec.msgpack.Decoder(list[Found]).decode, msgspec.msgpack.Decoder(Part).decode
+_decode_cursor = msgspec.msgpack.Decoder(Cursor).decode
 
 
 @_internal(
@@ -75,28 +88,45 @@ def read_records(context: Context, argv: list[bytes]) -> bytes:
 
 @_internal(
     "REDRAFT PORTION", 5, flags="readonly admin",
-    summary="Get a portion of a value, even if it has expired: <database> <key> <start>",
+    summary="Get a portion of a value, even if it has expired: <database> <key> <cursor>",
 )  # fmt: skip
 def read_portion(context: Context, argv: list[bytes]) -> bytes:
-    number, key, start = parse.positive(argv[2]), argv[3], parse.positive(argv[4])
+    number, key, cursor = parse.positive(argv[2]), argv[3], _decode_cursor(argv[4])
     database = context.keyspace.databases.get(number)
     if database is None or key_slot(key) in context.keyspace.hidden() or (value := database.peek(key)) is None:
         return b""
-    deadline_ms = database.deadline(key)
+    deadline_ms, start = database.deadline(key), cursor.position
+    if isinstance(value, Stream) and start >= value.size:
+        part, following = _groups_from(value, cursor)
+        return encode(Part(codec.encode(part, deadline_ms), following))
     portion, found = next(bulk.portions(b"", key, value, deadline_ms, PORTION_MEMBERS, PORTION_BYTES, start))
     if isinstance(value, Stream):
-        return encode(_stream_part(value, deadline_ms, portion))
-    return encode(Part(found.records[0], portion.end if portion.end < bulk.length_of(value) else 0))
+        end = min(portion.end, value.size)
+        record = found.records[0] if end == portion.end else codec.encode(value.portion(start, end), deadline_ms)
+        return encode(Part(record, Cursor(end)))
+    return encode(Part(found.records[0], Cursor(portion.end) if portion.end < bulk.length_of(value) else None))
 
 
-def _stream_part(stream: Stream, deadline_ms: int | None, portion: bulk.Portion) -> Part:
-    """The first portion has all groups and producers. Their positions depend on how a replica stores them, which may
-    change between two calls."""
-    end = min(portion.end, stream.size)
-    part = stream.portion(portion.start, end if portion.start or end < stream.size else stream.positions)
-    if not portion.start and end < stream.size:
-        part.join(stream.portion(stream.size, stream.positions))
-    return Part(codec.encode(part, deadline_ms), end if end < stream.size else 0)
+def _groups_from(stream: Stream, cursor: Cursor) -> tuple[Stream, Cursor | None]:
+    """A portion of a stream's groups. The last has its producers too."""
+    part, room = stream.portion(stream.size, stream.size), PORTION_MEMBERS
+    for name in sorted([each for each in stream.groups if each >= (cursor.group or b"")]):
+        group, min_id = stream.groups[name], int(cursor.min_id) if name == cursor.group else 0
+        if room <= 0:
+            return part, Cursor(stream.size, name)
+        pending = [*islice(group.pending_between(min_id, MAX_ID, None), room + 1)]
+        clone = group.bare() if min_id else group.without_pending()
+        for number, state in pending[:room]:
+            if state.consumer is not None and state.consumer not in clone.seen_ms:
+                clone.set_time(SEEN, state.consumer, group.seen_ms[state.consumer])
+            clone.assign(number, state)
+        part.groups[name] = clone
+        if len(pending) > room:
+            return part, Cursor(stream.size, name, b"%d" % pending[-1][0])
+        room -= 1 + len(pending) + len(clone.seen_ms)
+    if stream.producers is not None:
+        part.producers = stream.producers.portion(0, stream.positions)
+    return part, None
 
 
 def _events(call: Call) -> None:

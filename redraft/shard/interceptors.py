@@ -238,10 +238,10 @@ class EffectRecorder(Interceptor):
             if (hidden and key_slot(key) in hidden) or keyspace.is_staged(number):
                 continue
             size = 0 if value is None else estimated_bytes(database, key)
-            if size > MAX_VALUE_BYTES:
-                buffer.needs |= FULL_COPY
-            elif size > LARGE_VALUE_BYTES and copied is not None and (number, key) != (context.database, copied):
+            if size > LARGE_VALUE_BYTES and copied is not None and (number, key) != (context.database, copied):
                 context.add_effect(b"COPY", copied, key, b"DB", b"%d" % number, b"REPLACE")
+            elif size > MAX_VALUE_BYTES:
+                buffer.needs |= FULL_COPY
             elif size <= LARGE_VALUE_BYTES or value is None or isinstance(value, bytes | Cold):
                 record_value(buffer, number, key, b"" if value is None else database.record(key), b"0", b"grestore")
             else:

@@ -225,7 +225,7 @@ _INTERNAL = (
     | PEXPIRE key:{j} 1 ; REDRAFT REAP-FROM 9 0 '' 0 '' | PEXPIRE key:{k} 1 ; REDRAFT REAP-UNLOCKED 9 4000000000000
     | REDRAFT EVICT ANY key:1{i} | REDRAFT DATABASES {j} | REDRAFT THRESHOLDS 1{i} 64 512 128 64
     | REDRAFT WAIT-RETRY groups | REDRAFT STORE made {record} 0 | REDRAFT FETCH 9 few hash zset groups
-    | REDRAFT PORTION 0 few 0
+    | REDRAFT PORTION 0 few {cursor}
     | REDRAFT APPLY -1 {staging} '' ; REDRAFT APPLY -1 {staging} {staged} ; REDRAFT ADOPT made made rename_to
     | REDRAFT REPLICATION-STATE | REDRAFT RECORDS few | REDRAFT APPLY -1 {replication} {effects}
     | REDRAFT LOCATE hash | REDRAFT DRAW | REDRAFT EVALUATE {inputs} SINTERSTORE made set few

@@ -25,6 +25,7 @@ from trio.testing import MockClock
 from redraft.cluster.invitation import new_cluster_id
 from redraft.commands.command import Command
 from redraft.commands.context import Context
+from redraft.commands.staged_values import Cursor
 from redraft.keyspace import replication
 from redraft.keyspace.bulk import Bulk
 from redraft.keyspace.cache.replacement import unload
@@ -282,6 +283,7 @@ class Replica(SingleNode):
         self.words["{replication}"] = [replication.encode(replication.INITIAL)]
         self.words["{staging}"] = [replication.encode(replication.ReplicationState(staging=16))]
         self.words["{effects}"] = [pack_calls([[b"HINCRBY", b"hash", b"m6", b"1"]])]
+        self.words["{cursor}"] = [replication.encode(Cursor())]
         self.words["{staged}"] = [pack_calls([[b"SET", b"made", b"v"]])]
         self.words["{record}"] = [codec.encode(b"v", None)]
 

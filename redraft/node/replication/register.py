@@ -13,6 +13,7 @@ from msgspec import structs
 from redraft.commands.all import TABLE
 from redraft.commands.command import Command
 from redraft.commands.context import Context
+from redraft.commands.errors import OUT_OF_MEMORY
 from redraft.commands.replication import (
     ANY_VERSION,
     OUTDATED,
@@ -21,13 +22,22 @@ from redraft.commands.replication import (
     decode_report,
     is_state_change,
 )
-from redraft.commands.staged_values import READ_PORTION, READ_RECORDS, decode_part, decode_records
+from redraft.commands.staged_values import READ_PORTION, READ_RECORDS, Cursor, decode_part, decode_records
 from redraft.commands.store_record import store_call
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT, NodeId
 from redraft.keyspace.key_set import whole_shard
 from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.replication import ANY_TERM, WITHOUT_SLOTS, Point, Position, Receipts, ReplicationState, Role
+from redraft.keyspace.replication import (
+    ANY_TERM,
+    WITHOUT_SLOTS,
+    Point,
+    Position,
+    Receipts,
+    ReplicationState,
+    Role,
+    encode,
+)
 from redraft.levels import OUTGOING_STREAM
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.replication.coroutines import Future, sleep
@@ -131,7 +141,7 @@ class Register:
         state = max(states, key=attrgetter("version"))
         if any(each != state for each in states):  # a recovery has left the shards at different times
             state = structs.replace(state, version=state.version + 1, needs_copy=state.role is Role.STANDBY, accepted=0)
-            await self._try_apply(ANY_VERSION, state, b"")
+            await self._try_apply(_Apply(self._session(), ANY_VERSION, state, b""))
             return None
         if state.receipts:
             await self._advance_receipts(state, has_more=any(each.has_receipts_left for each in reports.values()))
@@ -149,15 +159,22 @@ class Register:
     async def write(self, state: ReplicationState, effects: bytes = b"", **changes: Any) -> ReplicationState:
         """If `state` is current, change it and apply a source's effects in one transaction. Returns the new state.
         Raises CommandError: with `OUTDATED` if it was not current. After any other, the outcome is unknown."""
-        calls = effects
-        while True:
-            new = structs.replace(state, version=state.version + 1, **changes)
-            if await self._try_apply(state.version, new, calls):
-                self._status.observe(new)
-                return new
+        calls, has_staged = effects, False
+        while (new := await self._maybe_write(state, calls, changes, may_overshoot=has_staged)) is None:
             calls, staged = await self._without_renames(effects)
             for each in staged:
-                state, changes["staging"] = await self._stage(state, each), 0
+                state, changes["staging"], has_staged = await self._stage(state, each, has_staged=has_staged), 0, True
+        return new
+
+    async def _maybe_write(
+        self, state: ReplicationState, effects: bytes, changes: dict[str, Any], *, may_overshoot: bool
+    ) -> ReplicationState | None:
+        """None, without any change, if a RENAME or COPY spans shards."""
+        new = structs.replace(state, version=state.version + 1, **changes)
+        if not await self._try_apply(_Apply(self._session(), state.version, new, effects, may_overshoot)):
+            return None
+        self._status.observe(new)
+        return new
 
     async def update(self, edit: Callable[[ReplicationState], dict[str, Any] | None]) -> ReplicationState:
         """Make the changes, if any, that a function returns for the current state. Raises CommandError."""
@@ -172,9 +189,8 @@ class Register:
             self._node.network.queries.tell(GIVE_WAY, attempt * GIVE_WAY_MS, self._node.config.metadata.nodes)
         raise CommandError(OUTDATED)
 
-    async def _try_apply(self, expected: int, state: ReplicationState, effects: bytes) -> bool:
-        """Returns False, and does nothing, if a RENAME or COPY spans shards."""
-        self._transactions.submit(operation := _Apply(self._session(), expected, state, effects))
+    async def _try_apply(self, operation: _Apply) -> bool:
+        self._transactions.submit(operation)
         for reply in await operation.replies:
             _payload(reply)
         return not operation.has_renames
@@ -194,20 +210,25 @@ class Register:
         renames = Renames(keys, found, node.table, self._scratch)
         return pack_calls(renames.replace(calls, owners)), [*renames.staged.values()]
 
-    async def _stage(self, state: ReplicationState, value: StagedValue) -> ReplicationState:
-        """Build a value in the hidden database, with one transaction for each portion."""
+    async def _stage(self, state: ReplicationState, value: StagedValue, *, has_staged: bool) -> ReplicationState:
+        """Build a value in the hidden database, with one transaction for each portion. Only a batch's first portion
+        must fit within `maxmemory`, since the originals stay until its end."""
         if state.staging != (staging := self._node.settings.databases):
             state = await self.write(state, staging=staging)
-        origin, start = [b"%d" % value.origin.database, value.origin.key], 0
+        read, cursor = [*READ_PORTION, b"%d" % value.origin.database, value.origin.key], Cursor()
+        is_first = True
         while True:
             await self.give_way()
-            if not (reply := max(map(_payload, (await self._cut([*READ_PORTION, *origin, b"%d" % start])).replies))):
+            if not (reply := max(map(_payload, (await self._cut([*read, encode(cursor)])).replies))):
                 raise CommandError(OUTDATED)
             record, following = structs.astuple(decode_part(reply))
-            call = [b"REDRAFT", b"EXTEND", value.name, record] if start else store_call(value.name, record, 0, ())
-            state = await self.write(state, pack_calls([call] if following else [call, *value.effects]))
-            if not (start := following):
-                return state
+            call = store_call(value.name, record, 0, ()) if is_first else [b"REDRAFT", b"EXTEND", value.name, record]
+            effects = pack_calls([call] if following else [call, *value.effects])
+            new = await self._maybe_write(state, effects, {}, may_overshoot=has_staged or not is_first)
+            assert new is not None, "a value's own effects rename nothing"
+            if following is None:
+                return new
+            state, cursor, is_first = new, following, False
 
 
 def _payload(reply: bytes) -> bytes:
@@ -224,8 +245,12 @@ def _is_refused(argv: list[bytes], refuses: Callable[[Command], bool]) -> bool:
 
 
 class _Apply(Operation):
-    def __init__(self, session: Session, expected: int, state: ReplicationState, effects: bytes) -> None:
+    def __init__(
+        self, session: Session, expected: int, state: ReplicationState, effects: bytes, may_overshoot: bool = False
+    ) -> None:
+        """With `may_overshoot`, it ignores `maxmemory`, but not the limits of a node's memory and disk."""
         super().__init__(session)
+        self._ignored = OUT_OF_MEMORY if may_overshoot else ""
         self.keys, self.obstacles = whole_shard(), self
         self._expected, self._state, self._effects, self._refusal = expected, state, effects, ""
         self.replies = Future[list[bytes]]()
@@ -250,6 +275,8 @@ class _Apply(Operation):
         raise AssertionError("it is never speculative")
 
     def refuse(self, errors: Mapping[int, str], only: Callable[[Command], bool] | None = None) -> None:
+        if not (errors := {shard: text for shard, text in errors.items() if text != self._ignored}):
+            return
         calls = [argv for shard, argv in zip(self.targets, self.commands, strict=True) if shard in errors]
         if only is None or any(_is_refused(argv, only) for argv in calls):
             self._refusal = errors[min(errors)]

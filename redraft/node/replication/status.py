@@ -41,6 +41,8 @@ class Status:
     def __init__(self, node: NodeCore[ShardState]) -> None:
         self._node, self.state = node, INITIAL
         self._progress, self._heard_ms = Progress(), 0
+        self._source, self._complete_ms = "", 0
+        """The latest time that any driver has reported for a source. It outlasts that driver."""
         self.changed: Event[[]] = Event()
         self.role_changed: Event[[]] = Event()
         """Also emitted when `awaits_first_copy` changes."""
@@ -67,9 +69,13 @@ class Status:
             self._node.network.queries.tell(REPORT, (self.state, progress), nodes)
 
     def _on_report(self, sender: NodeId, report: tuple[ReplicationState, Progress]) -> None:
-        self.observe(report[0])
-        if report[1].node:
-            self._progress, self._heard_ms = report[1], self._node.monotonic_ms()
+        state, progress = report
+        self.observe(state)
+        if progress.node:
+            self._progress, self._heard_ms = progress, self._node.monotonic_ms()
+        if state.position and state.peer and state.position.cluster == state.peer.cluster:
+            known_ms = self._complete_ms if self._source == state.peer.cluster else 0
+            self._source, self._complete_ms = state.peer.cluster, max(known_ms, progress.complete_ms)
 
     @property
     def progress(self) -> Progress:
@@ -85,4 +91,5 @@ class Status:
         """The time up to which a standby has its source's writes; 0 before the first copy."""
         if self.state.role is not Role.STANDBY or self.state.position is None:
             return 0
-        return max(self.state.position.complete_ms, self.progress.complete_ms)
+        position = self.state.position
+        return max(position.complete_ms, self._complete_ms if position.cluster == self._source else 0)

@@ -307,4 +307,5 @@ def test_a_batch_in_doubt_delays_only_reads_of_what_it_may_change(effect, waits)
         assert all(each.shard.keyspace.ledger.prepared for each in fleet[1].node.shards)
         assert run(fleet, f"GET {A}") == []
         assert run(fleet, f"GET {key_in(1, 'other')}") == ([] if waits else [None])
+        assert run(fleet, f"GET {key_in(3)}") == ([] if effect.startswith("SWAP") else [None])
         assert run(fleet, f"GET {other}") == ([] if effect.startswith("SWAP") else [b"1"])

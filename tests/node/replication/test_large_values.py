@@ -124,9 +124,10 @@ def test_a_result_beyond_the_limit_is_not_encoded_and_causes_one_full_copy(limit
     assert limited("INCR n", f"BITOP NOT {B} {A}", "INCR n").count(INSTALL) == 1
 
 
-def test_a_renamed_value_beyond_the_limit_moves_in_portions(limited, monkeypatch):
+@pytest.mark.parametrize("name", ["RENAME", "COPY"])
+def test_a_value_beyond_the_limit_moves_in_portions(limited, name, monkeypatch):
     monkeypatch.setattr(staged_values, "STAGED_BYTES", 50_000)
     monkeypatch.setattr(staged_values, "PORTION_BYTES", 20_000)
-    applied = limited("INCR n", f"RENAME {A} {B}", "INCR n")
+    applied = limited("INCR n", f"{name} {A} {B}", "INCR n")
     assert INSTALL not in applied
     assert max(map(len, applied)) < 21_000

@@ -168,6 +168,30 @@ async def pause(node):
     await sleep(node, 60_000)
 
 
+def test_only_the_first_portion_must_fit_within_maxmemory(staged):
+    world = standby(*[f"RPUSH {A} {n:0400}" for n in range(300)])
+    used_bytes = sum(each.shard.keyspace.memory_bytes() for each in world.node.shards)
+    world.connect()(f"CONFIG SET maxmemory {used_bytes * 5 // 4}")
+    assert not apply(world, f"RENAME {A} {B}")
+    assert not apply(world, f"COPY {B} {A} DB 0 REPLACE")
+    world.advance(500)
+    assert apply(world, f"COPY {B} {C} DB 0 REPLACE").startswith("OOM")
+    assert contents_of(world).keys() == {(b"0", A.encode()), (b"0", B.encode())}
+
+
+def test_a_streams_pending_entries_move_in_portions_too(staged):
+    source, copy = World(), standby()
+    recorded, client = record(source), source.connect()
+    client.pipeline(*[f"XADD {A} IDMP p{n % 3} i{n} * f v" for n in range(200)], f"XGROUP CREATE {A} idle 0")
+    client.pipeline(f"XGROUP CREATE {A} g 0", *[f"XREADGROUP GROUP g c{n} COUNT 50 STREAMS {A} >" for n in range(5)])
+    client(f"XTRIM {A} MAXLEN 0")
+    assert not apply(copy, drain(recorded))
+    client(f"RENAME {A} {B}")
+    with mock.patch.object(register, "decode_part", wraps=register.decode_part) as decode:
+        assert not apply(copy, drain(recorded))
+    assert (decode.call_count, state_of(copy)) == (1 + 200 // 7, state_of(source))
+
+
 def test_repeated_moves_of_one_value_count_toward_the_limit(staged, monkeypatch):
     monkeypatch.setattr(renames, "MAX_VALUE_BYTES", 1500)
     world = standby(f"SET {A} {'x' * 1000}")

@@ -293,5 +293,6 @@ def test_an_idle_standby_quiesces_and_still_knows_until_when_it_is_complete():
     assert regions.status("east").state.version == version
     assert all(each.is_quiesced for node in regions.nodes("east") for each in node.shards[1:])
     regions.is_cut, cut_ms = True, regions.nodes("west")[0].now_ms
+    regions.fleets["east"].kill(1)
     regions.pass_time(8000)
     assert cut_ms - 1000 < east("REDRAFT STANDBY PROMOTE") <= cut_ms

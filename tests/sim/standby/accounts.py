@@ -96,6 +96,12 @@ class Accounts:
             require(_extends(journals, kept), f"{where} has gone back, and lacks {before.numbers - state.numbers}")
         return state
 
+    def check_journal(self, where: str, account: int, journal: set[int], seen: set[int]) -> None:
+        """A journal must have its part of the writes that were read in others before."""
+        lacking = [each for each in map(self.writes.__getitem__, seen - journal) if account in each.amounts]
+        lacking = [] if self._evicts else [each for each in lacking if not each.is_discarded]
+        require(not lacking, f"{where} has shown a write, and then journal {account} without it: {lacking}")
+
     def _check_account(self, where: str, account: int, journal: list[int], balance: Any, found: Iterable[Any]) -> None:
         total, size, possible = 0, 0, set[int]()
         for place, write in enumerate(map(self.writes.__getitem__, journal), 1):

@@ -52,7 +52,7 @@ WITHOUT_WORKLOADS = dict.fromkeys(
 FAULTS_OF_ANY_ROLE = (CacheBudgets, ColdRecordChaos, ImageChaos, LaggingReplicas, LogChaos, Scrubs, SickNodes)
 SECOND_NODE_COUNTS = (1, 1, 2, 3, 3)
 RETAINED_BYTES = (20_000, 60_000, 1 << 28)
-STEP_FAULT_SHARE = 0.2
+STEP_FAULT_SHARE, SINGLE_READ_SHARE = 0.2, 0.2
 INTERVALS = ((reader, "BUSY_POLL_MS"), (reader, "IDLE_POLL_MS"), (driver, "REPORT_MS"), (following, "IDLE_COMMIT_MS"))
 INTERVAL_FACTORS = (1, 4, 4, 4)
 """Most runs poll less often than a server, since that takes much of their CPU time."""
@@ -119,6 +119,8 @@ class PairRun:
         new = region.state
         if old.staging and new.position not in (None, old.position) and (old.needs_copy or not old.position):
             self.counts["repeated copies" if old.position else "first copies"] += 1
+        if new.role is Role.STANDBY and new.position != old.position and self._random.random() < SINGLE_READ_SHARE:
+            self._workload.read_singly(region)
         self.counts["staged renames"] += bool(new.staging and not old.staging and new.position and not new.needs_copy)
         if (new.role, new.accepted, new.staging) == (old.role, old.accepted, old.staging):
             return

@@ -71,6 +71,23 @@ class Workload:
 
         self._spawn(work)
 
+    def read_singly(self, region: Region) -> None:
+        """Start a reader that takes no lock, and so can come between the shards' parts of a batch."""
+
+        def work(client: ScriptedClient) -> Script:
+            seen: set[int] = set()
+            for account in 2 * self._random.sample(ACCOUNTS, len(ACCOUNTS)):
+                if not self.connect(client, region):
+                    return
+                reply = (yield [("LRANGE", key_of(account, "journal"), 0, -1)])[-1]
+                if not self._maybe_error(reply, (*REFUSALS, "LOADING")):
+                    self._accounts.check_journal(region.name, account, journal := {*map(int, reply)}, seen)
+                    seen |= journal
+                    self._counts["single reads"] += 1
+
+        if not self.is_paused and len(self.active) < MAX_CLIENTS:
+            self._spawn(work)
+
     def _spawn(self, script: Callable[[ScriptedClient], Script]) -> None:
         number = max([FIRST_CLIENT, *[each.number for each in self.active]]) + 1
         self.active.append(client := ScriptedClient(self._first.cluster, number, self.active.remove))

@@ -204,7 +204,7 @@ class Link:
                     batch, data = await reading
                     if data:
                         await self._extend(history, data, batch.position)
-                    if batch.position != position:
+                    if data or batch.position != position:
                         position, advanced_ms = batch.position, self._running_ms()
                     reading = Task(node, self._next(history, reader))
                 await self._keep_alive(history, position)

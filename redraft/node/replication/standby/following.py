@@ -84,6 +84,8 @@ class Following:
                 await self._await_outcome()
             elif state.position is None or state.needs_copy:
                 await self._copy()
+            elif state.staging:  # from an interrupted batch
+                await self._write(staging=0)
             elif state.position.fence not in (0, self._examined_fence):
                 await self._examine_fence(state.position.fence)
             else:
@@ -117,7 +119,7 @@ class Following:
         """Fill hidden databases, and exchange them with the visible ones at the end."""
         self._users.check((await self._link.ask(Describe(), Description)).users.definitions)
         log.info("standby: copying all data from %s", self._link.address)
-        self._progress.copied_bytes = self._progress.complete_ms = 0
+        self._progress.copied_bytes = 0
         chunks = await self._link.ask(Copy(is_first=True, is_full=self._progress.is_full), Chunks)
         await self._write(staging=0)  # drops an earlier attempt
         await self._write(staging=self._node.settings.databases)
@@ -189,7 +191,7 @@ class Following:
             pause_ms = IDLE_COMMIT_MS if has_moved else UNCHANGED_COMMIT_MS
             is_due = self._node.monotonic_ms() >= self._written_ms + pause_ms
             if batch.commands or is_due or batch.position.fence not in (0, self._examined_fence):
-                await self._write(batch.commands, position=batch.position, staging=0)
+                await self._write(batch.commands, position=batch.position)
             progress.lag_bytes, progress.complete_ms = (
                 progress.lag_bytes - len(batch.commands),
                 batch.position.complete_ms,
