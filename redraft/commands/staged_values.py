@@ -20,6 +20,7 @@ from redraft.levels import OUTGOING_STREAM
 from redraft.resp.reply import OK, Status
 from redraft.slots import key_slot
 from redraft.values import codec
+from redraft.values.group_table import GroupTable
 from redraft.values.stream import Stream
 from redraft.values.stream_groups import SEEN
 from redraft.values.stream_node import MAX_ID
@@ -108,8 +109,9 @@ def read_portion(context: Context, argv: list[bytes]) -> bytes:
 
 
 def _groups_from(stream: Stream, cursor: Cursor) -> tuple[Stream, Cursor | None]:
-    """A portion of a stream's groups. The last has its producers too."""
-    part, room = stream.portion(stream.size, stream.size), PORTION_MEMBERS
+    """A portion of a stream's groups. A group's consumers are not divided, nor are the producers, which come last."""
+    part, room = stream.without_nodes(GroupTable()), PORTION_MEMBERS
+    part.producers = None if stream.producers is None else stream.producers.portion(0, 0)
     for name in sorted([each for each in stream.groups if each >= (cursor.group or b"")]):
         group, min_id = stream.groups[name], int(cursor.min_id) if name == cursor.group else 0
         if room <= 0:

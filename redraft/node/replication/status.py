@@ -41,18 +41,23 @@ class Status:
     def __init__(self, node: NodeCore[ShardState]) -> None:
         self._node, self.state = node, INITIAL
         self._progress, self._heard_ms = Progress(), 0
-        self._source, self._complete_ms = "", 0
-        """The latest time that any driver has reported for a source. It outlasts that driver."""
+        self._complete_ms = self._copy_version = 0
+        """The latest time that any driver has reported since the state with this version. It outlasts that driver."""
         self.changed: Event[[]] = Event()
         self.role_changed: Event[[]] = Event()
         """Also emitted when `awaits_first_copy` changes."""
         node.network.queries.serve(REPORT, self._on_report)
-        node.network.peer_sync.connected.subscribe(lambda peer: self._tell(Progress(), [peer]))
+        node.network.peer_sync.connected.subscribe(lambda peer: self._tell(self._known(), [peer]))
+
+    def _known(self) -> Progress:
+        return Progress(complete_ms=self._complete_ms)
 
     def observe(self, state: ReplicationState) -> None:
         """Note a committed state."""
         if state.version > (old := self.state).version:
             self.state = state
+            if not _maybe_followed(state) or _maybe_followed(state) != _maybe_followed(old):
+                self._complete_ms, self._copy_version = 0, state.version
             self.changed.emit()
             has_new_role = (state.role, state.awaits_first_copy) != (old.role, old.awaits_first_copy)
             if has_new_role or (state.peer, state.is_provisional) != (old.peer, old.is_provisional):
@@ -73,9 +78,8 @@ class Status:
         self.observe(state)
         if progress.node:
             self._progress, self._heard_ms = progress, self._node.monotonic_ms()
-        if state.position and state.peer and state.position.cluster == state.peer.cluster:
-            known_ms = self._complete_ms if self._source == state.peer.cluster else 0
-            self._source, self._complete_ms = state.peer.cluster, max(known_ms, progress.complete_ms)
+        if state.version >= self._copy_version and _maybe_followed(state):
+            self._complete_ms = max(self._complete_ms, progress.complete_ms)
 
     @property
     def progress(self) -> Progress:
@@ -91,5 +95,9 @@ class Status:
         """The time up to which a standby has its source's writes; 0 before the first copy."""
         if self.state.role is not Role.STANDBY or self.state.position is None:
             return 0
-        position = self.state.position
-        return max(position.complete_ms, self._complete_ms if position.cluster == self._source else 0)
+        return max(self.state.position.complete_ms, self._complete_ms)
+
+
+def _maybe_followed(state: ReplicationState) -> str | None:
+    """The cluster whose stream a standby can continue."""
+    return state.position.cluster if state.role is Role.STANDBY and state.position and not state.needs_copy else None

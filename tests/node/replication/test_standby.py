@@ -7,8 +7,11 @@ from unittest import mock
 
 import pytest
 
+from redraft.commands import staged_values
 from redraft.keyspace.replication import Role
+from redraft.node.replication import register
 from redraft.node.replication.standby.following import Following
+from redraft.node.replication.status import Progress
 from redraft.node.replication.stream import effect_log, source
 from redraft.node.status.readiness import PartialReadiness, why_not_ready
 from support.cross_shard import A, B, C, D
@@ -296,3 +299,30 @@ def test_an_idle_standby_quiesces_and_still_knows_until_when_it_is_complete():
     regions.fleets["east"].kill(1)
     regions.pass_time(8000)
     assert cut_ms - 1000 < east("REDRAFT STANDBY PROMOTE") <= cut_ms
+
+
+def test_a_standby_that_has_room_again_reports_no_error_while_it_moves_a_large_value(monkeypatch):
+    monkeypatch.setattr(staged_values, "STAGED_BYTES", 0)
+    monkeypatch.setattr(staged_values, "PORTION_MEMBERS", 1)
+    regions, west, east = pair(west="one shard")
+    west(("RPUSH", f"{{{A}}}list", *map(str, range(5))))
+    regions.catch_up("east", "west")
+    east("CONFIG SET maxmemory 1")
+    west(f"RENAME {{{A}}}list {{{B}}}list")
+    regions.until(lambda: regions.status("east").progress.is_full)
+    regions.until(lambda: not regions.status("east").state.staging)
+    driver, errors, decode = regions.nodes("east")[0].replication.driver, [], register.decode_part
+    monkeypatch.setattr(register, "decode_part", lambda data: errors.append(driver._progress.error) or decode(data))
+    east("CONFIG SET maxmemory 0")
+    regions.catch_up("east", "west", seconds=2)
+    assert ([*map(bool, errors[-5:])], east(f"LLEN {{{B}}}list")) == ([True, False, False, False, False], 5)
+
+
+def test_a_new_copy_corrects_a_complete_time_that_was_too_late():
+    regions, _, east = pair()
+    (status := regions.status("east")).report(Progress(complete_ms=1 << 50))
+    regions.pass_time(500)
+    assert status.complete_ms() == 1 << 50
+    east("REDRAFT STANDBY PROMOTE")
+    regions.follow("east", "west", "DISCARD")
+    regions.until(lambda: status.complete_ms() <= regions.nodes("west")[0].now_ms)

@@ -37,6 +37,11 @@ class Driver:
         """Set by the server."""
         self._supervisor: Task[None] | None = None
         self._progress = Progress()
+        self._staged_ms = -1
+        register.on_staged = self._on_staged
+
+    def _on_staged(self) -> None:
+        self._progress.error, self._progress.is_full, self._staged_ms = "", False, self._node.monotonic_ms()
 
     def wake(self) -> None:
         """Call this after a change of the state."""
@@ -82,7 +87,8 @@ class Driver:
                     node.log_throttle.warning(log, "standby", "standby: retrying after an error: %s", progress.error)
             finally:
                 link.close()
-            limit_ms = MAX_COPY_RETRY_MS if self._status.state.staging and progress.address else MAX_RETRY_MS
+            is_costly = self._status.state.staging or (progress.is_full and self._staged_ms >= began_ms)
+            limit_ms = MAX_COPY_RETRY_MS if is_costly and progress.address else MAX_RETRY_MS
             pause_ms = MIN_RETRY_MS if node.monotonic_ms() > began_ms + 2 * limit_ms else min(limit_ms, 2 * pause_ms)
             progress.address = ""
             await sleep(node, pause_ms)

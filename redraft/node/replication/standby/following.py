@@ -48,6 +48,14 @@ def require_compatible(
         raise CommandError(f"ERR {other} has feature level {source.level}: upgrade {own}")
 
 
+def _is_copying(state: ReplicationState) -> bool:
+    return state.position is None or state.needs_copy
+
+
+def _without_staged_values(state: ReplicationState) -> dict[str, Any] | None:
+    return {"staging": 0} if state.staging and not _is_copying(state) else None
+
+
 def _joined(batches: list[Batch]) -> list[Batch]:
     found = batches[:1]
     for each in batches[1:]:
@@ -100,7 +108,9 @@ class Following:
                 await self._register.update(lambda state: {"needs_copy": True} if state.role is Role.STANDBY else None)
             if (shortage := _SHORTAGES.get(error.text)) is not None:
                 self._progress.is_full = True
-                is_copy = self._state.position is None or self._state.needs_copy
+                is_copy = _is_copying(self._state)
+                if not is_copy:
+                    await self._register.update(_without_staged_values)
                 wanted = "a full copy beside its earlier data" if is_copy else "the source's next write"
                 raise CommandError(f"ERR the standby has no room for {wanted}, and continues once {shortage}") from None
             raise
@@ -119,7 +129,7 @@ class Following:
         """Fill hidden databases, and exchange them with the visible ones at the end."""
         self._users.check((await self._link.ask(Describe(), Description)).users.definitions)
         log.info("standby: copying all data from %s", self._link.address)
-        self._progress.copied_bytes = 0
+        self._progress.copied_bytes = self._progress.complete_ms = 0
         chunks = await self._link.ask(Copy(is_first=True, is_full=self._progress.is_full), Chunks)
         await self._write(staging=0)  # drops an earlier attempt
         await self._write(staging=self._node.settings.databases)
