@@ -106,6 +106,13 @@ class ReplicationState(msgspec.Struct, frozen=True, array_like=True):
     is_provisional: bool = False
     """Whether it records only for connected clients, because none has shown that it could resume."""
     receipts: Receipts = Receipts.CURRENT
+    copy_version: int = 0
+    """The version after which a standby got the copy that its `position` continues."""
+
+    def has_copy_of(self, other: ReplicationState) -> bool:
+        """Whether both are states of a standby with the same copy, so that a time of completeness holds for both."""
+        are_standbys = self.role is other.role is Role.STANDBY and None not in (self.position, other.position)
+        return are_standbys and self.copy_version == other.copy_version
 
     @property
     def active_fence(self) -> int:

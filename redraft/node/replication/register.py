@@ -136,7 +136,7 @@ class Register:
 
     async def _maybe_read(self, token: bytes) -> Reading | None:
         """None if it had to change the state."""
-        known, complete_ms = self._status.state.position, self._status.complete_ms()
+        known, complete_ms = self._status.state, self._status.complete_ms()
         began_ms, cut = self._node.clock.now_ms(), await self._cut(READ_STATE, token)
         reports = dict(zip(cut.indexes, map(decode_report, map(_payload, cut.replies)), strict=True))
         states = [each.state for each in reports.values() if each.has_slots]
@@ -153,7 +153,7 @@ class Register:
             for shard, each in reports.items()
         }
         self._status.observe(state)
-        if known and (own := state.position) and own.cluster == known.cluster and own.complete_ms < complete_ms:
+        if (own := state.position) and state.has_copy_of(known) and own.complete_ms < complete_ms:
             state = structs.replace(state, position=structs.replace(own, complete_ms=complete_ms))  # it has been idle
         position = Position(self._identity(state), points, began_ms, fence=state.active_fence)
         return Reading(state, position, all(each.is_empty for each in reports.values() if each.has_slots))

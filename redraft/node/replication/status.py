@@ -41,8 +41,8 @@ class Status:
     def __init__(self, node: NodeCore[ShardState]) -> None:
         self._node, self.state = node, INITIAL
         self._progress, self._heard_ms = Progress(), 0
-        self._complete_ms = self._copy_version = 0
-        """The latest time that any driver has reported since the state with this version. It outlasts that driver."""
+        self._complete_ms = 0
+        """The latest time that any driver has reported for the current copy. It outlasts that driver."""
         self.changed: Event[[]] = Event()
         self.role_changed: Event[[]] = Event()
         """Also emitted when `awaits_first_copy` changes."""
@@ -56,8 +56,7 @@ class Status:
         """Note a committed state."""
         if state.version > (old := self.state).version:
             self.state = state
-            if not _maybe_followed(state) or _maybe_followed(state) != _maybe_followed(old):
-                self._complete_ms, self._copy_version = 0, state.version
+            self._complete_ms = self._complete_ms if state.has_copy_of(old) else 0
             self.changed.emit()
             has_new_role = (state.role, state.awaits_first_copy) != (old.role, old.awaits_first_copy)
             if has_new_role or (state.peer, state.is_provisional) != (old.peer, old.is_provisional):
@@ -78,7 +77,7 @@ class Status:
         self.observe(state)
         if progress.node:
             self._progress, self._heard_ms = progress, self._node.monotonic_ms()
-        if state.version >= self._copy_version and _maybe_followed(state):
+        if self.state.has_copy_of(state):
             self._complete_ms = max(self._complete_ms, progress.complete_ms)
 
     @property
@@ -96,8 +95,3 @@ class Status:
         if self.state.role is not Role.STANDBY or self.state.position is None:
             return 0
         return max(self.state.position.complete_ms, self._complete_ms)
-
-
-def _maybe_followed(state: ReplicationState) -> str | None:
-    """The cluster whose stream a standby can continue."""
-    return state.position.cluster if state.role is Role.STANDBY and state.position and not state.needs_copy else None

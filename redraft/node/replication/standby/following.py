@@ -142,10 +142,8 @@ class Following:
                 following.cancel()
         await self._stage(chunks)
         await self._adopt((await self._link.ask(Describe(), Description)).users)
-        end = chunks.end
-        await self._write(
-            INSTALL + end.commands, receipts=Receipts.DROPPING_OLD, position=end.position, needs_copy=False
-        )
+        end, changes = chunks.end, {"needs_copy": False, "copy_version": self._state.version}
+        await self._write(INSTALL + end.commands, receipts=Receipts.DROPPING_OLD, position=end.position, **changes)
         log.info("standby: the copy of %d bytes is complete", self._progress.copied_bytes)
 
     async def _stage(self, chunks: Chunks) -> None:

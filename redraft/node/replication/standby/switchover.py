@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from typing import Any
 
 from redraft.errors import CommandError
 from redraft.keyspace.replication import ReplicationState, Role
@@ -55,9 +56,8 @@ async def hand_over(node: NodeState[ShardState], register: Register, link: Link,
         await register.write(state, peer=None, fence=0, failure="the standby was promoted by force")
         log.warning("switchover: the standby was promoted by force, and this cluster stays %s", state.role.name.lower())
     elif is_fenced:
-        await register.write(
-            state, role=Role.STANDBY, position=standby.position, needs_copy=False, users_index=standby.users.log_index
-        )
+        copy: dict[str, Any] = {"position": standby.position, "needs_copy": False, "copy_version": state.version}
+        await register.write(state, role=Role.STANDBY, users_index=standby.users.log_index, **copy)
         log.warning("switchover: this cluster is now a standby of %s", link.address)
     else:
         await register.write(state, role=Role.FENCED, fence=1 + node.random.getrandbits(62))
