@@ -17,9 +17,8 @@ class FrameError(RedraftError):
     """A peer sent an invalid frame."""
 
 
-def frame_header(size: int) -> bytes:
-    """The length prefix for a frame of `size` bytes."""
-    return _LENGTH.pack(size)
+frame_header: Callable[[int], bytes] = _LENGTH.pack
+"""The length prefix for a frame of some size."""
 
 
 def framed(frame: bytes) -> bytes:

@@ -10,6 +10,9 @@ Invariants: each word of the shared status is written atomically, and is meaning
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+
 import msgspec
 
 from redraft.errors import RedraftError
@@ -100,12 +103,10 @@ class SharedStatus:
         self.disk_began_ns = self._words[_DISK:]
         """The words of `DiskState.began_ns`."""
         self._senders: dict[NodeId, int] = {}
+        self.on_progress: Callable[[int], None] = partial(self._words.__setitem__, _PROGRESS)
+        """Record when the main thread finished a tick or, if it sleeps, when it is expected to finish the next."""
 
     # Called by the main thread.
-
-    def on_progress(self, now_ns: int) -> None:
-        """Record when the main thread finished a tick or, if it sleeps, when it is expected to finish the next."""
-        self._words[_PROGRESS] = now_ns
 
     def set_interval(self, interval_ms: int) -> None:
         """Set the heartbeat interval, which is also the keepalive interval."""

@@ -330,7 +330,7 @@ class Outbox:
     def send_raft(self, group: GroupId, messages: Iterable[AnyMessage]) -> None:
         """Queue a group's Raft messages. Messages to disconnected peers are dropped."""
         for message in messages:
-            queue = self._frame(message.to)
+            queue = self.unsent_frames.get(message.to) or self._frame(message.to)
             if queue is not None:
                 queue.raft.append((group, message))
 
