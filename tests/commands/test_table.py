@@ -121,13 +121,13 @@ INTERNAL = (
     "reap", "evict", "databases", "thresholds", "waiter", "unblock", "script", "forget", "functions", "unload",
     "receipt", "seal", "unseal", "give", "receive", "bulk", "bring", "own", "decline", "clear", "settle",
     "generations", "usage", "prepare", "commit", "abort", "store", "wait-add", "wait-remove", "wait-retry",
-    "wait-share", "apply",
+    "wait-share", "apply", "adopt",
     "pin-script", "clear-library", "reap-from", "reap-unlocked", "index", "expect-indexes", "drop-index", "alias",
 )  # fmt: skip
 INTERNAL_READS = (
     "wait-place",
     "wait-skips", "has-script", "get-script", "get-functions", "get-receipt", "fetch", "locate", "evaluate", "draw",
-    "check-read", "search", "replication-state", "records",
+    "check-read", "search", "replication-state", "records", "portion",
 )  # fmt: skip
 
 
