@@ -31,6 +31,8 @@ class Point(NamedTuple):
     clients: int
     requests: Mapping[str, LatencySummary] = {}
     """By kind, for those that had requests."""
+    is_partial: bool = False
+    """Whether a present member has no sample, so that the sums may be too low."""
 
 
 class Migration(msgspec.Struct, frozen=True):

@@ -8,7 +8,6 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from operator import attrgetter
 from typing import NamedTuple
 
 from redraft.common.activity import INTERVAL_SECONDS, Point
@@ -24,13 +23,14 @@ _UNITS = {
     "B": ((1e12, " TB"), (1e9, " GB"), (1e6, " MB"), (1e3, " kB"), (1, " B")),
     "s": ((1, " s"), (1e-3, " ms"), (1e-6, " µs")),
 }
+_TOTAL = "total"
 _CHARTS = (
-    ("Throughput", "commands per second", "", {"total": "commands_per_second"}),
+    ("Throughput", "commands per second", "", {_TOTAL: "commands_per_second"}),
     ("Execution time", "per command, log scale", "s", {"p50": "command_p50_s", "p99": "command_p99_s"}),
-    ("Memory", "resident", "B", {"total": "total_rss_bytes", "largest node": "max_rss_bytes"}),
+    ("Memory", "resident", "B", {_TOTAL: "total_rss_bytes", "largest node": "max_rss_bytes"}),
     ("Replication lag", "log entries", "", {"slowest replica": "lag_entries"}),
     ("Disk and event loop", "p99, log scale", "s", {"fsync": "fsync_p99_s", "tick": "tick_p99_s"}),
-    ("Clients", "connections", "", {"total": "clients"}),
+    ("Clients", "connections", "", {_TOTAL: "clients"}),
 )
 """The title, subtitle and unit of each chart, and the `Point` field of each of its lines."""
 _LATENCY_LINES = {"p50": "p50_seconds", "p99": "p99_seconds", "max": "max_seconds"}
@@ -146,8 +146,16 @@ def charts(points: Sequence[Point], now_ms: int) -> list[Chart]:
         latency = chart(f"{kind.capitalize()} latency", "receipt to reply, log scale", "s", readers)
         found.append(latency._replace(shares=newest[kind].shares) if kind in newest else latency)
     for title, subtitle, unit, fields in _CHARTS:
-        found.append(chart(title, subtitle, unit, {name: attrgetter(field) for name, field in fields.items()}))
+        readers = {name: partial(_value, field, False if name == _TOTAL else None) for name, field in fields.items()}
+        if _TOTAL in fields and any(point.is_partial for point in points):
+            readers["without some nodes"] = partial(_value, fields[_TOTAL], True)
+        found.append(chart(title, subtitle, unit, readers))
     return found
+
+
+def _value(field: str, is_partial: bool | None, point: Point) -> float | None:
+    """A point's field, unless only the other kind of point is wanted."""
+    return getattr(point, field) if is_partial in (None, point.is_partial) else None
 
 
 def _latency(kind: str, field: str, point: Point) -> float | None:

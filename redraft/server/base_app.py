@@ -35,6 +35,7 @@ from redraft.storage.open_images import OpenImages
 
 if TYPE_CHECKING:
     from redraft.server.web.listener import HttpPort
+from redraft.server.system.spare_descriptors import SPARES
 
 log = logging.getLogger("redraft.server")
 
@@ -92,6 +93,7 @@ class BaseApp:
         await reactor.pause(HOUSEKEEPING_SECONDS)
         sd_notify.notify("STOPPING=1" if reactor.stopping else "WATCHDOG=1")
         history.tick()
+        SPARES.refill()
         reactor.close_idle()
         reactor.writer.backpressure.release_stalled()
         if rounds % COLLECT_EVERY == 0:

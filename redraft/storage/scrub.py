@@ -16,7 +16,7 @@ Thread safety: create checks and call `is_current` on the node's thread. The ste
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -26,7 +26,7 @@ from rocksdict import Rdict, ReadOptions
 
 from redraft.errors import CorruptDataError, StorageError
 from redraft.storage import sideloaded, wal
-from redraft.storage.image_records import META_KEY, decode_meta
+from redraft.storage.image_records import META_KEY, ImageMeta, decode_meta
 from redraft.storage.log_records import check_record, crc_of
 from redraft.storage.log_store import LogStore
 from redraft.storage.mirror import Mirror
@@ -52,6 +52,12 @@ Check = Generator[int, None, Corruption | None]
 """Each step yields the bytes that it read from the device. Raises StorageError if the check itself cannot run."""
 
 
+RecordCheck = Callable[[bytes, bytes], Iterable[None] | None]
+"""Checks a key and its record, possibly in steps. Raises CorruptDataError."""
+PageCheck = Callable[[ImageMeta, Callable[[bytes], bytes | None]], RecordCheck | None]
+"""Given an image's meta record and a function that reads its pages, makes the check for its records."""
+
+
 class Verifier:
     """Creates the checks for one node, and remembers which files passed."""
 
@@ -59,13 +65,16 @@ class Verifier:
         self._is_disk_short = is_disk_short
         self._fingerprints: dict[Path, tuple[int, object]] = {}
 
-    def check_image(self, path: Path, flushed: int, is_current: Callable[[], bool]) -> Check:
+    def check_image(
+        self, path: Path, flushed: int, is_current: Callable[[], bool], check_pages: PageCheck = lambda *_: None
+    ) -> Check:
         """Check an image that must include the entry `flushed`."""
 
-        def check_meta(database: Rdict) -> None:
+        def check_meta(database: Rdict) -> RecordCheck | None:
             record = database.get(META_KEY)
-            if record is None or decode_meta(path, record).applied_index < flushed:
+            if record is None or (meta := decode_meta(path, record)).applied_index < flushed:
                 raise CorruptDataError(f"scrubbing the image {path}: the flush of entry {flushed} is missing")
+            return check_pages(meta, database.get)
 
         return self._if_changed(
             path, flushed, _report(_scan_tables(path, "image", self._is_disk_short, check_meta), is_current)
@@ -84,15 +93,14 @@ class Verifier:
         def is_needed(pointer: bytes) -> bool:
             return is_current() and pointer in store.sideloaded_pointers()
 
-        def check_manifest(database: Rdict) -> None:
+        def check_manifest(database: Rdict) -> RecordCheck:
             read_sync_state(path)
             if database.latest_sequence_number() < writes.start - 1:
                 raise CorruptDataError(f"scrubbing the log {path}: its MANIFEST is truncated or out of date")
+            return check_record
 
         def check_database() -> Check:
-            found = yield from _report(
-                _scan_tables(path, "log", self._is_disk_short, check_manifest, check_record), is_current
-            )
+            found = yield from _report(_scan_tables(path, "log", self._is_disk_short, check_manifest), is_current)
             return found or (yield from _report(_scan_wal(path, writes), is_wal_current))
 
         checks = [self._if_changed(path, writes, check_database())]
@@ -154,8 +162,7 @@ def _scan_tables(
     path: Path,
     what: str,
     is_disk_short: Callable[[], bool],
-    on_open: Callable[[Rdict], None],
-    on_record: Callable[[bytes, bytes], None] | None = None,
+    on_open: Callable[[Rdict], RecordCheck | None],
 ) -> Iterator[int]:
     """Verify the blocks of a database's tables. Reopen it and resume after an error, or if the space of its deleted
     files is needed. Raises StorageError."""
@@ -169,13 +176,14 @@ def _scan_tables(
                 Mirror(path, what, "scrubbing", skip_wal=True, max_files=MIN_OPEN_FILES) as mirror,
                 mirror.translate_errors(),
             ):
-                on_open(mirror.db)
+                on_record = on_open(mirror.db)
                 iterator, count = mirror.db.iter(options), 0
                 try:
                     iterator.seek(cursor)
                     while iterator.valid():
                         if on_record is not None:
-                            on_record(iterator.key(), iterator.value())
+                            for _ in on_record(iterator.key(), iterator.value()) or ():
+                                yield 0
                         count += 1
                         if count % RECORDS_PER_STEP == 0:
                             cursor = iterator.key()

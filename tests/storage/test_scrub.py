@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 import trio
+from storage.test_image_repair import MEMBERS, delete_a_page, open_with_paged_list
 
 from redraft.server.store import scrubber
 from redraft.server.store.scrubber import Scrubber
@@ -67,6 +68,16 @@ def test_a_corrupt_file_is_repaired_before_a_crash_can_lose_data(
     assert run_pass(node) == run_pass(node) == (1, 1)
     restarted = open_node(shutil.copytree(node.path, tmp_path / "crashed"))
     assert restarted.call(b"MGET", *VALUES) == list(VALUES.values())
+
+
+def test_a_missing_page_is_found_although_all_checksums_hold(open_node: Callable[..., Any], tmp_path: Path) -> None:
+    node = open_with_paged_list(open_node, scrub_rate=1 << 50)
+    node.scrubber = Scrubber(node.node, node.store, node.storages, lambda: None)
+    assert run_pass(node) == (0, 0)
+    delete_a_page(node.image)
+    assert run_pass(node) == run_pass(node) == (1, 1)
+    restarted = open_node(shutil.copytree(node.path, tmp_path / "crashed"))
+    assert restarted.call(b"LRANGE", b"list", b"0", b"-1") == MEMBERS
 
 
 def test_a_closed_image_is_scrubbed_without_being_opened(node: Any) -> None:

@@ -19,7 +19,7 @@ from typing import Any
 
 from redraft.cli.common.client import Connector, NodeClient, Tls, add_node_options, credentials_of, tls_of
 from redraft.cli.common.parser import Parser
-from redraft.cli.common.progress import ProgressLine, bar
+from redraft.cli.common.progress import ProgressLine, unfinished
 from redraft.cli.common.temp_dir import scratch
 from redraft.cli.transfer import agreement, report, source_files
 from redraft.cli.transfer.change_applier import marker_name
@@ -160,7 +160,7 @@ def _import_files(
     unmapped = Selection([(number, number) for number, _ in options.db], options.match, options.exclude)
     compare = partial(agreement.difference, unmapped, lambda _: line.show("comparing the AOF with the dump"))
     files = source_files.resolve(Path(options.source), lambda sentence: line.say(f"redraft: {sentence}"), compare)
-    saved = FileSource(files, selection, lambda part: line.show(f"validating {_percent(part)}"))
+    saved = FileSource(files, selection, lambda part: line.show(f"validating {unfinished(part)}"))
     line.clear()
     result = report.file_fields(saved)
     return result if options.dry_run else result | FileImport(saved, connector, selection, line).run(options.existing)
@@ -214,7 +214,3 @@ def _import_live(
             return live.scan(options.existing) | compared
         name = marker_name(repr((options.source, options.db, options.match, *options.exclude)).encode())
         return live.run(name, options.existing, options.cut_over) | compared
-
-
-def _percent(part: float) -> str:
-    return f"{bar(int(100 * part))} {100 * part:.0f} %"

@@ -21,6 +21,16 @@ def bar(percent: int) -> str:
     return f"[{'#' * full}{'.' * (BAR - full)}]"
 
 
+def unfinished(part: float) -> str:
+    """Draw the progress of work that has not ended, although all its input may have been read.
+
+    >>> unfinished(0.996), unfinished(1)[-4:]
+    ('[###################.] 99 %', '99 %')
+    """
+    percent = min(99, int(100 * part))
+    return f"{bar(percent)} {percent} %"
+
+
 class ProgressLine:
     """A progress line on standard error."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from redraft.cli.common.client import Connector
-from redraft.cli.common.progress import ProgressLine, bar
+from redraft.cli.common.progress import ProgressLine, unfinished
 from redraft.cli.transfer import report
 from redraft.cli.transfer.change_applier import ChangeApplier
 from redraft.cli.transfer.command_keys import written_keys
@@ -78,13 +78,12 @@ class FileImport:
         with deadlines.warning_if_interrupted():
             loader.load(saved.records())
             result = report.loader_fields(loader)
+            taken = 0  # unlike the queue's count, this is not raised by commands that become several
             for number, change in enumerate(saved.changes()):
                 applier.apply(change)
+                taken += len(change.commands)
                 if number % PROGRESS_CHANGES == 0:
-                    percent = min(100, 100 * applier.queue.commands // saved.commands)
-                    self._line.show(
-                        f"executing {bar(percent)} {percent} %, {counted(applier.queue.commands, 'command')}"
-                    )
+                    self._line.show(f"executing {unfinished(taken / saved.commands)}, {counted(taken, 'command')}")
             applier.finish()
             applier.close()
             self._line.show("restoring TTLs")

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import closing
 
 from redraft.cli.common.client import Connector, NodeClient, RefusedError
-from redraft.cli.common.progress import ProgressLine, bar
+from redraft.cli.common.progress import ProgressLine, unfinished
 from redraft.cli.transfer.deadlines import Deadlines
 from redraft.cli.transfer.index_writer import IndexWriter
 from redraft.cli.transfer.key_writer import DUPLICATE_ERRORS, KeyWriter
@@ -143,11 +143,9 @@ class Loader:
 
     def _status_line(self, now: float) -> str:
         done, part, seconds = self.keys + self.kept + self.refused, self._part(), now - self._began
+        part = min(part, done / self._total) if self._total else part  # reading runs ahead of the target
         left = f", about {seconds * (1 - part) / part:.0f} s left" if 0 < part < 1 else ""
-        return (
-            f"{bar(int(100 * part))} {100 * part:.0f} %, {done:,} of {counted(self._total, 'key')},"
-            f" {done / seconds:,.0f} keys/s{left}"
-        )
+        return f"{unfinished(part)}, {done:,} of {counted(self._total, 'key')}, {done / seconds:,.0f} keys/s{left}"
 
 
 def keys_in(node: NodeClient, database: int) -> int:

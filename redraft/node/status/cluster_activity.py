@@ -73,7 +73,10 @@ class ClusterActivity:
         self._store(reports, interval_at(now_ms - SAMPLING_DELAY_MS))
         return Activity(
             now_ms,
-            [self._points[interval] for interval in sorted(self._points)],
+            [
+                point if self._samples[interval].keys() >= {*members} else point._replace(is_partial=True)
+                for interval, point in sorted(self._points.items())
+            ],
             self._merge_migrations(reports.values()),
             [member for member in members if member not in reports],
         )

@@ -29,6 +29,7 @@ from redraft.server.net.connection import (
 from redraft.server.net.reserved_connections import ReservedConnections
 from redraft.server.net.tls import TlsSocket
 from redraft.server.net.tls_handshakes import Handshake, Handshakes
+from redraft.server.system.spare_descriptors import SPARES
 
 log = logging.getLogger("redraft.server")
 
@@ -100,6 +101,7 @@ class Acceptor:
         return session
 
     def _accept(self, listener: Listener) -> None:
+        SPARES.refill()
         for _ in range(ACCEPTS_PER_TICK):
             try:
                 sock, peer = listener.socket.accept()

@@ -21,6 +21,7 @@ from redraft.raft.messages import SnapshotMeta
 from redraft.shard.shard import FlushPoint
 from redraft.storage.image import Image
 from redraft.storage.image_records import FORMAT, FORMAT_WITHOUT_PAGES, FORMAT_WITHOUT_SLOTS, ImageMeta
+from redraft.storage.scrub import RecordCheck
 from redraft.values import codec
 from redraft.values.packed import canonical
 from redraft.values.paged import header
@@ -93,15 +94,23 @@ def _plain_pieces(record: bytes, store: PageStore) -> Iterator[bytes]:
 def with_verified_pages(
     point: FlushPoint, records: Iterable[tuple[bytes, bytes]], read_page: PageSource
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Pass on an image's records, each after all its pages were read. Raises CorruptDataError.
+    """Pass on an image's records, each after all its pages were read. Raises CorruptDataError."""
+    verification = page_verification(point, read_page)
+    for key, record in records:
+        if header.is_header(record):
+            deque(verification(key, record), maxlen=0)
+        yield key, record
+
+
+def page_verification(point: FlushPoint, read_page: PageSource) -> RecordCheck:
+    """A function that reads the pages of a record, if it has any, in steps.
 
     Checksums do not reveal a missing page. The records of a dropped database are exempt, since its pages go first.
     """
     live, store = point.keyspace.prefixes(), scanning_store(read_page)
-    for key, record in records:
-        if header.is_header(record) and key[:4] in live:
-            header.verify(record, store)
-        yield key, record
+    return lambda key, record: (
+        header.verification(record, store) if key[:4] in live and header.is_header(record) else ()
+    )
 
 
 def is_intact(image: Image) -> bool:

@@ -13,6 +13,8 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing
+from functools import partial
+from pathlib import Path
 from typing import NamedTuple
 
 import trio
@@ -22,9 +24,12 @@ from redraft.ids import GroupId
 from redraft.node.base.integrity import LOG, image_name
 from redraft.node.node import Node
 from redraft.node.shards.context import ShardContext
+from redraft.server.store.image_state import page_verification, point_of
 from redraft.server.store.shard_storage import DiskShardStorage
+from redraft.storage.image_records import ImageMeta
 from redraft.storage.log_store import LogStore
-from redraft.storage.scrub import CHUNK_BYTES, Check, Corruption, Verifier
+from redraft.storage.scrub import CHUNK_BYTES, Check, Corruption, RecordCheck, Verifier
+from redraft.values.pages.store import PageSource
 
 log = logging.getLogger("redraft.scrub")
 
@@ -90,7 +95,8 @@ class Scrubber:
         if not shard_ctx.flusher.has_stable_image():
             return
         storage, name = self._storages[shard_ctx.shard.group], image_name(shard_ctx.shard.group)
-        check = self._verifier.check_image(storage.image.path, shard_ctx.shard.flushed, storage.watch_image())
+        path, flushed = storage.image.path, shard_ctx.shard.flushed
+        check = self._verifier.check_image(path, flushed, storage.watch_image(), partial(_maybe_page_check, path))
         reason = await self._run_check(name, check)
         if (
             reason
@@ -159,6 +165,11 @@ class Scrubber:
             await trio.sleep(paid_bytes / rate)
             self._debt_bytes -= paid_bytes
         return rate > 0
+
+
+def _maybe_page_check(path: Path, meta: ImageMeta, read_page: PageSource) -> RecordCheck | None:
+    point = point_of(path, meta)
+    return page_verification(point, read_page) if point.keyspace.has_pages else None
 
 
 def _run_slice(check: Check) -> _Slice:

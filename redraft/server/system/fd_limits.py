@@ -1,6 +1,6 @@
 """Divides the file descriptor limit among clients, storage and peers.
 
-Without free descriptors the node cannot flush, reach peers or import a module, so some are reserved. Like Redis,
+Without free descriptors the node cannot flush or reach peers, so some are reserved. Like Redis,
 startup raises the soft limit as far as needed and allowed, then lowers `maxclients` to fit. The remainder goes to shard
 images; if it is small, images are opened on demand.
 """
@@ -13,6 +13,7 @@ from collections.abc import Callable
 
 from redraft.config.scalar_types import OptionError
 from redraft.config.settings import Settings
+from redraft.server.system.spare_descriptors import SPARES
 from redraft.storage.open_images import FILES_PER_IMAGE, MAX_OPEN, OpenImages
 from redraft.storage.rocks import max_open_files
 
@@ -36,6 +37,7 @@ _TOO_MANY = "The operating system is not able to handle the specified number of 
 def apply_fd_limits(settings: Settings, images: OpenImages) -> None:
     """Raise the soft limit for `maxclients` and the images, and lower both if they still do not fit."""
     limit = _raised_limit(_wanted(settings))
+    SPARES.install()
     fits = _clients_within(settings, limit)
     if settings.maxclients > fits:
         log.warning(

@@ -7,7 +7,7 @@ so it is never sent to another node or logged.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, cast
 
 import msgspec
@@ -68,7 +68,7 @@ def decode(record: bytes, store: PageStore) -> tuple[AnyValue, int | None]:
         raise CorruptDataError(f"the header of a large value is corrupt: {error}") from error
 
 
-def verify(record: bytes, store: PageStore) -> None:
-    """Read all pages of a header. Raises CorruptDataError, StorageError."""
+def verification(record: bytes, store: PageStore) -> Iterator[None]:
+    """Read the pages of a header, one in each step. Raises CorruptDataError, StorageError."""
     for tree in cast(Paged, decode(record, store)[0]).trees():
-        tree.verify()
+        yield from tree.verification()

@@ -6,7 +6,7 @@ and a msgpack array of the rows. That needs the numbers of the roots, so the lea
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from operator import attrgetter
 from typing import Any, NamedTuple, cast
 
@@ -101,10 +101,10 @@ class RowTree(SortedTree[Row]):
             tree.detach()
         return row._replace(trees=trees)
 
-    def verify(self) -> None:
+    def verification(self) -> Iterator[None]:
         for row in self:
             for tree in row.open_trees(self.store):
-                tree.verify()
+                yield from tree.verification()
 
 
 def tops_of(trees: Sequence[Tree[Any]]) -> list[Place]:

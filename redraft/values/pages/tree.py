@@ -178,8 +178,8 @@ class Tree(Generic[Item]):
         """All items, as a list."""
         return self[:]
 
-    def verify(self) -> None:
-        """Read every cold page, without decoding its items or keeping it."""
+    def verification(self) -> Iterator[None]:
+        """Read one cold page in each step, without decoding its items or keeping it."""
         unvisited = [(self.root, self.height)]
         while unvisited:
             page, height = unvisited.pop()
@@ -188,6 +188,7 @@ class Tree(Generic[Item]):
             else:
                 branch = page.content or self.store.load(page, None, keeps=False)
                 unvisited += [(child, height - 1) for child in reversed(branch.children)]
+            yield
 
     def locate_weight(self, weight: int) -> tuple[int, int]:
         """The number and the weight of the longest prefix that weighs at most `weight`."""

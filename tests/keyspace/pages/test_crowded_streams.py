@@ -131,12 +131,12 @@ def test_verification_and_repair_reach_the_trees_of_groups() -> None:
         found = {name: SimpleNamespace(key=name, value=value, doubt=0) for name, value in records.items()}
         return len([*PageSalvage(found.values, [found[key]]).kept_pages()])
 
-    header.verify(record, scanning_store(records.get))
+    list(header.verification(record, scanning_store(records.get)))
     assert salvaged() == len(records) - 1
     del records[max(name for name, page in records.items() if page.startswith(LEAF_MARK) and b"owner" in page)]
     assert not salvaged()
     with pytest.raises(CorruptDataError, match="is missing"):
-        header.verify(record, scanning_store(records.get))
+        list(header.verification(record, scanning_store(records.get)))
 
 
 def test_the_pages_of_groups_can_be_unloaded_after_a_corrupt_image_is_replaced() -> None:

@@ -40,6 +40,13 @@ def test_points_are_placed_by_time_and_gaps_stay_open() -> None:
     assert latency.lines == [("p50", "-", ""), ("p99", "-", "")]
 
 
+def test_a_sum_without_some_nodes_is_not_drawn_as_the_total() -> None:
+    points = [Point(3600 + 10 * at, 2000, *[None] * 4, 0, 0, 0, 0, is_partial=at == 0) for at in range(2)]
+    throughput, _, _, lag, *_ = charts(points, 0)[3:]
+    assert throughput.lines == [("total", "2k", "M100.0,0.0h.01"), ("without some nodes", "-", "M91.7,0.0h.01")]
+    assert [line.path for line in lag.lines] == ["M91.7,100.0h.01L100.0,100.0"]
+
+
 def test_a_shard_is_drawn_over_each_of_its_ranges() -> None:
     split = SimpleNamespace(id=1, slots=((0, 4095), (12288, 16383)), size_bytes=4000, commands_per_second=None)
     middle = SimpleNamespace(id=2, slots=((4096, 12287),), size_bytes=1000, commands_per_second=8)
