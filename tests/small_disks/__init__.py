@@ -1,1 +1,1 @@
-"""Real nodes on small file systems, for `tools/disk-drill`."""
+"""Real nodes on small file systems, for `tools/drill disk`."""

@@ -1,4 +1,4 @@
-"""The data sets of `tools/cold-drill`. Each is generated from numbers, so it can be checked without a copy."""
+"""The data sets of `tools/drill cold`. Each is generated from numbers, so it can be checked without a copy."""
 
 from __future__ import annotations
 

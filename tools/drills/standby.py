@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Run a bank and a job queue through switchovers, crashes, a forced promotion and a rejoin.
 
 Two clusters of three nodes, with two and three shards, reach each other over TLS through proxies with a delay. Each
@@ -26,12 +25,6 @@ from functools import partial
 from itertools import cycle, pairwise
 from pathlib import Path
 from typing import Any
-
-if __name__ == "__main__":
-    from in_venv import enter
-
-    enter()
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 
 from redraft.cli.backup.times import parse_time
 from redraft.cli.common.client import NodeClient
@@ -230,11 +223,13 @@ def forced(load: Load, west: Region, east: Region, file: Path) -> None:
     print(f"the promotion was complete until {until}; the rejoin saved all {len(lost)} later transfers")
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+def main(argv: list[str]) -> None:
+    parser = argparse.ArgumentParser(
+        prog="tools/drill standby", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--round-trip-ms", type=float, default=80, help="between the clusters (default: 80)")
     parser.add_argument("--pause-ms", type=float, default=50, help="between a client's requests (default: 50)")
-    options = parser.parse_args()
+    options = parser.parse_args(argv)
     with tempfile.TemporaryDirectory(prefix="redraft-drill-") as name:
         path = Path(name)
         region = partial(Region, authority=Authority(path), nodes=3, round_trip_ms=options.round_trip_ms)
@@ -251,7 +246,3 @@ def main() -> None:
                     print(f"--- {server.directory}", *server.lines[-20:], sep="\n", file=sys.stderr)
                 raise
     print(f"passed: {len(load.acknowledged_ms)} transfers, {len(load.taken)} jobs, {load.audits} correct totals")
-
-
-if __name__ == "__main__":
-    main()

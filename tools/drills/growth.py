@@ -1,12 +1,11 @@
-#!/usr/bin/env python3
 """Check that a one-node database of the last release grows to six nodes and shrinks to three, unnoticed by its clients.
 
 The release fills one node that has the default settings. After its upgrade, clients at a gateway move money between
 accounts and count their writes. The drill sets `recommended`, joins five nodes, and waits until none holds more than
 60% of the data. It then removes the three oldest nodes.
 
-    tools/growth-drill
-    tools/growth-drill --mb 40
+    tools/drill growth
+    tools/drill growth --mb 40
 
 The exit status is 1 if a client sees an error or a wrong value, or if any data differs.
 """
@@ -24,16 +23,10 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-if __name__ == "__main__":
-    from in_venv import enter
-
-    enter()
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
-
 from benchmarks.common import add_directory_option, exit_on_signals, temporary_directory
-from drill_data import ManyValues, require
 from upgrade.releases import CURRENT, RELEASES, Build, Node, extract
 
+from drills.data import ManyValues, require
 from redraft.cli.common.client import maps, pairs
 from redraft.cluster.view import decode_view
 from redraft.testing import wait_until
@@ -132,11 +125,13 @@ def executor(stack: ExitStack, node: Node) -> Callable[..., list[object]]:
     return lambda commands: client.pipeline([[*map(as_bytes, each)] for each in commands])
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+def main(argv: list[str]) -> None:
+    parser = argparse.ArgumentParser(
+        prog="tools/drill growth", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--mb", type=int, default=FULL_MB, help="the amount of data (default %(default)s)")
     add_directory_option(parser)
-    options = parser.parse_args()
+    options = parser.parse_args(argv)
     exit_on_signals()
     with temporary_directory(options.directory) as directory, ExitStack() as stack:
         try:
@@ -145,7 +140,3 @@ def main() -> None:
             for log in sorted(Path(directory).glob("*.log")):
                 print(f"\n{log.name}:", *log.read_text().splitlines()[-LOG_LINES:], sep="\n", file=sys.stderr)
             raise
-
-
-if __name__ == "__main__":
-    main()
