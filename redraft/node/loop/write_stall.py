@@ -35,7 +35,7 @@ class WriteStall:
     def __init__(self, node: NodeServices[ShardContext]) -> None:
         self._node = node
         self._pacer = node.storage.flush_pacer
-        self._is_lagging = self._has_lagging_peer = False
+        self._is_lagging = self._has_lagging_peer = self._is_overdue = False
         self._lagging_since_ms = self._flushing_ms = self._stepped_ms = 0
         self._stalled_since_ms = self._resigned_ms = 0
         """On the running clock."""
@@ -70,6 +70,7 @@ class WriteStall:
             node.is_write_stalled = is_stalled
             node.stats.counters.write_stalls += is_stalled
             self._stalled_since_ms = self._resigned_ms = node.running.now_ms()
+            self._is_overdue = False
             node.clients.pause.set_stalled(is_stalled)
 
     def tick(self) -> None:
@@ -91,8 +92,10 @@ class WriteStall:
 
     def _limit_stall(self) -> None:
         node, now_ms = self._node, self._node.running.now_ms()
-        if node.disk.stalled_ms or now_ms - self._stalled_since_ms >= wait_limit_ms(node.settings):
-            node.clients.pause.set_stalled(True, is_overdue=True)
+        is_overdue = bool(node.disk.stalled_ms) or now_ms - self._stalled_since_ms >= wait_limit_ms(node.settings)
+        if is_overdue != self._is_overdue:
+            self._is_overdue = is_overdue
+            node.clients.pause.set_stalled(True, is_overdue=is_overdue)
         if not self._is_lagging or self._has_lagging_peer:  # another leader would be no better off
             self._resigned_ms = now_ms
         elif now_ms - self._resigned_ms >= node.settings.node_stall_timeout:

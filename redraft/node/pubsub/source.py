@@ -94,10 +94,6 @@ class FeedSource:
                 self.attach(state)
         self.readers_changed.emit()
 
-    def has_reader(self, node: NodeId) -> bool:
-        """Whether a node, which may be this one, wants changes."""
-        return node in self.readers
-
     def _wanted_kinds(self) -> str:
         kinds: set[str] = set()
         for node, reader in self.readers.items():

@@ -9,6 +9,8 @@ from functools import partial
 from typing import Any, Protocol
 from weakref import WeakKeyDictionary
 
+from xxhash import xxh3_64_intdigest
+
 from redraft.common.clock import Clock
 from redraft.errors import CommandError
 from redraft.ids import NodeId
@@ -23,6 +25,11 @@ MAX_IDLE_MS = 300_000
 OWNERS, RANDOM_BITS = 1 << 16, 36
 """An id is its node's id modulo `OWNERS`, and then random bits. It is below 2⁵³, for clients in JavaScript."""
 TOO_MANY = f"ERR a node holds at most {MAX_CURSORS} cursors, within the reply limit: read or delete some first"
+
+
+def scrambled(seed: int) -> int:
+    """A 63-bit id for a seed. `hash` gives adding 2**64 the same effect as adding 8, and both occur."""
+    return xxh3_64_intdigest(b"%d" % seed) >> 1
 
 
 class Search(Protocol):
@@ -107,7 +114,7 @@ class Cursors:
         ):
             pending.pop()
             raise CommandError(TOO_MANY)
-        return self._node_id % OWNERS << RANDOM_BITS | hash((seed,)) % (1 << RANDOM_BITS) | 1
+        return self._node_id % OWNERS << RANDOM_BITS | scrambled(seed) % (1 << RANDOM_BITS) | 1
 
     def memory_bytes(self) -> int:
         """Estimated memory usage."""

@@ -133,8 +133,8 @@ class ReplyBarrier:
 
     def _refresh(self) -> None:
         was_needed, source = self._is_needed, self._source
-        self._tracking_siblings = list(filter(source.has_reader, self._node.clients.siblings.nodes()))
-        self._is_needed = bool(self._tracking_siblings) or source.has_reader(self._node.id)
+        self._tracking_siblings = [each for each in self._node.clients.siblings.nodes() if each in source.readers]
+        self._is_needed = bool(self._tracking_siblings) or self._node.id in source.readers
         if self._is_needed and not was_needed:
             self._applied_before = {each.shard.group: each.shard.applied.index for each in self._node.shards}
             self._activate()

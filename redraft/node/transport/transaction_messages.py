@@ -275,7 +275,7 @@ class Done(LockMessage, frozen=True):
     index: Index
     time_ms: int = 0
     messages: list[tuple[NodeId, int]] = []
-    """For a transaction that publishes, the messages that its own must follow (`sessions.pubsub_order`)."""
+    """For a transaction that publishes, the messages that its own must follow (`pubsub.pubsub_order`)."""
 
 
 class Vote(ShardMessage, frozen=True):

@@ -273,6 +273,7 @@ class Index:
             if self._condition and not self._condition.holds(key, source):
                 return None
             values = source.field_values(schema)
+            scores = [] if schema.score_field is None else [[source.score(schema.score_field, schema.score)]]
         except InvalidDocumentError as error:
             failure = str(error)
         except ColdReadError as error:
@@ -284,7 +285,6 @@ class Index:
         if failure or source is None:
             scores = [] if schema.score_field is None else [[schema.score]]
             return [*[[] for _ in schema.fields], deadline, [failure.encode()], [], *scores]
-        scores = [] if schema.score_field is None else [[source.score(schema.score_field, schema.score)]]
         return [*values, deadline, [], [*source.irregular], *scores]
 
     def _delete_if_changed(self, key: bytes, drafts: dict[bytes, int], fingerprint: int) -> bool:

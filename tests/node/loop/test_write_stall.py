@@ -93,6 +93,15 @@ def test_writes_fail_once_a_stall_exceeds_the_wait_limit() -> None:
     assert writer("SET later 1") == b"OK"
 
 
+def test_writes_wait_again_once_a_hung_disk_has_recovered() -> None:
+    world = World(**SMALL)
+    write_until_held(world.connect())
+    for stalled_ms, refuses in ((1, True), (0, False)):
+        world.node.disk.stalled_ms = stalled_ms
+        world.node.write_stall._limit_stall()
+        assert world.node.clients.pause.refuses_writes == refuses
+
+
 def test_a_leader_whose_flush_alone_lags_transfers_its_leadership() -> None:
     fleet = Fleet(node_stall_timeout=1000)
     fleet.elect()

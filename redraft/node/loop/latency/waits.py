@@ -46,7 +46,7 @@ class Waits(msgspec.Struct):
         registry = self._node.registry
         if (calls := registry.batched_calls.get(session_id)) is not None:
             senders: set[Session] = {*map(itemgetter(0), calls())}
-            return senders.union(*[self.clients_of(each.id) for each in senders & {*registry.sub_sessions.values()}])
+            return senders.union(*[self.clients_of(each.id) for each in senders if each.id in registry.sub_sessions])
         session = registry.clients.get(session_id) or registry.sub_sessions.get(session_id)
         return set() if session is None else {session.parent or session}
 

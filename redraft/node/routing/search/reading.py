@@ -11,10 +11,10 @@ from redraft.errors import CommandError
 from redraft.keyspace.indexes import Definition
 from redraft.levels import SEARCH_SNAPSHOTS
 from redraft.node.routing.search.shards import Shards
-from redraft.node.searches.cursors import Cursor
+from redraft.node.searches.cursors import Cursor, scrambled
 from redraft.node.searches.service import RunningSearch
 from redraft.node.searches.valkey_clients import needs_valkey_form
-from redraft.node.transactions.prediction.calls import Continuation, Continuing
+from redraft.node.transactions.prediction.calls import Continuation, Continuing, ShardCalls
 from redraft.search.messages import Answer, Load, Needs, Open, Request
 from redraft.search.schema import Schema, schema_of
 from redraft.search.work import MAX_WORK, NO_LIMIT, SHORT_WORK, TOO_MUCH_WORK, Steps, finish, limited
@@ -95,20 +95,26 @@ class _Locked(Reading):
         return number
 
 
+def _search_of(calls: ShardCalls, token: int) -> RunningSearch:
+    own = calls.node.id
+    holders = {each: remote.leader if (remote := calls.remote_shard(each)) else own for each in calls.all_shards()}
+    return RunningSearch(calls.node.searches, token, holders)
+
+
 class _OnSnapshots(Reading, Continuation):
     streams = True
 
     def __init__(self, shards: Shards, plan: Plan, steps_of: Callable[[Reading], Steps[Reply]]) -> None:
-        calls, token = shards.calls, hash((shards.calls.next_seed(),))
+        calls, token = shards.calls, scrambled(shards.calls.next_seed())
         keeps_large = plan.has_cursor or calls.continuing is not Continuing.REPEATABLY
         request = Open(plan.index_name, 0, token, plan.load, keeps_large, plan.accepts_progress, plan.needs)
-        self.definition, answers = shards.read(dict.fromkeys(calls.all_shards(), request), plan.unknown)
+        try:
+            self.definition, answers = shards.read(dict.fromkeys(calls.all_shards(), request), plan.unknown)
+        except CommandError:  # some shards may have opened their snapshots
+            calls.defer(_search_of(calls, token).close)
+            raise
         self._unbuilt = {shard: each for shard, each in zip(calls.all_shards(), answers, strict=True) if each.progress}
-        holders = {
-            each: remote.leader if (remote := calls.remote_shard(each)) else calls.node.id
-            for each in calls.all_shards()
-        }
-        super().__init__(shards, plan, plan.max_work, RunningSearch(calls.node.searches, token, holders))
+        super().__init__(shards, plan, plan.max_work, _search_of(calls, token))
         self._steps_of, self._cursor_number = steps_of, 0
 
     def ask_each(self, requests: Mapping[int, Request]) -> Steps[list[Answer]]:

@@ -12,6 +12,7 @@ import pytest
 from redraft.levels import SEARCH_SNAPSHOTS
 from redraft.node.routing.search.shards import Shards
 from redraft.node.searches import snapshots, tasks
+from redraft.node.searches.cursors import scrambled
 from redraft.search.index import old_values
 from support.search import CATALOG, Caller, search_fleet
 from support.search_samples import INDEXES, any_query, any_write, pages_of, small_sizes
@@ -282,3 +283,17 @@ def test_a_cursor_from_a_short_search_in_a_transaction_can_have_long_pages(clien
     client.pipeline("MULTI", "SET k v", "FT.AGGREGATE i * LOAD 1 @n WITHCURSOR COUNT 1")
     page, cursor = client("FT.CURSOR", "READ", "i", client("EXEC")[1][1], "COUNT", 1000)
     assert (len(page), cursor) == (500, 0)
+
+
+@pytest.mark.parametrize("layout", ["one shard", "remote"])
+def test_a_search_that_is_refused_keeps_no_snapshot(layout):
+    call = Caller(fleet := search_fleet(layout))
+    call(*CATALOG, "ACL SETUSER partial on >x +@all ~other:*")
+    assert "NOPERM" in str(call("AUTH partial x", CURSOR))
+    fleet.pass_time(100)
+    assert retained(fleet) == (0, 0)
+
+
+def test_the_searches_of_one_batch_have_distinct_tokens():
+    seeds = [123456 + unit + (draw << 64) for unit in range(100) for draw in range(1, 20)]
+    assert len({*map(scrambled, seeds)}) == len(seeds)
