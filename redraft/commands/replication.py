@@ -26,6 +26,7 @@ from redraft.levels import OUTGOING_STREAM
 from redraft.resp.reply import OK, Status
 
 ANY_VERSION = -1
+"""Matches every version up to that of the new state."""
 OUTDATED = "TRYAGAIN the replication state has changed meanwhile"
 DIVERGED = "ERR a write of the source failed at the standby: "
 """The state and the other effects have been applied."""
@@ -49,7 +50,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     """The reply to `READ_STATE`."""
 
     state: ReplicationState
-    has_slots: bool
+    owns_slots: bool
     """Otherwise its state may be outdated."""
     last_epoch: int
     """Its epoch, if it has handed over all slots."""
@@ -101,6 +102,11 @@ def is_state_change(argv: list[bytes]) -> bool:
     return argv[:2] == APPLY and (not argv[4] or argv[4].startswith(INSTALL))
 
 
+def is_applicable(expected: int, old: ReplicationState, new: ReplicationState) -> bool:
+    """Whether the condition of a REDRAFT APPLY holds."""
+    return old.version <= new.version if expected == ANY_VERSION else old.version == expected
+
+
 def apply_call(expected: int, state: ReplicationState, effects: bytes) -> list[bytes]:
     """The call for one shard."""
     return [*APPLY, b"%d" % expected, encode(state), effects]
@@ -120,10 +126,9 @@ def _footprint(named: Footprint, argv: list[bytes], database: int) -> Footprint:
 )  # fmt: skip
 def apply(context: Context, argv: list[bytes]) -> Status:
     keyspace, old, selected = context.keyspace, context.keyspace.library.replication, context.database
-    if parse.integer(argv[2]) not in (ANY_VERSION, old.version):
+    if not is_applicable(parse.integer(argv[2]), old, new := decode_state(argv[3])):
         raise CommandError(OUTDATED)
     assert context.apply_effects is not None
-    new = decode_state(argv[3])
     failure = context.apply_effects(argv[4], new.staging and old.staging) if argv[4] else ""
     if old.receipts:
         _replace_some_receipts(keyspace)
@@ -134,7 +139,7 @@ def apply(context: Context, argv: list[bytes]) -> Status:
     if old.role is Role.PRIMARY and new.role is not Role.PRIMARY:
         _unblock_writers(context)
     # The error may be lost with its node. `Register.read` then finds the difference between the shards.
-    context.set_replication(msgspec.structs.replace(new, needs_copy=True) if failure else new)
+    context.set_replication(msgspec.structs.replace(new, needs_copy=True, position=old.position) if failure else new)
     if failure:
         raise CommandError(f"{DIVERGED}{failure}")
     return OK

@@ -29,13 +29,13 @@ from redraft.server.net.connection import Listener
 from redraft.server.net.listeners import announce, bind_listeners, own_address
 from redraft.server.processes.control_client import ControlClient
 from redraft.server.system import capacity, gc_control, sd_notify
+from redraft.server.system.spare_descriptors import SPARES
 from redraft.server.transfer.cluster_connection import ClusterConnection
 from redraft.server.transfer.migrate import MigrateRunner
 from redraft.storage.open_images import OpenImages
 
 if TYPE_CHECKING:
     from redraft.server.web.listener import HttpPort
-from redraft.server.system.spare_descriptors import SPARES
 
 log = logging.getLogger("redraft.server")
 

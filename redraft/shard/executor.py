@@ -28,6 +28,7 @@ from random import Random
 from redraft.commands import errors
 from redraft.commands.command import Basis, Command, Handler, Kind, Reply
 from redraft.commands.context import STILL_WAITING, Context
+from redraft.commands.effect_calls import CONTAINERS
 from redraft.commands.reservations import Action, QueueScan, missing_stream_error, value_of_type
 from redraft.commands.table import CommandTable
 from redraft.commands.tally import Tally
@@ -58,7 +59,6 @@ SlowCallback = Callable[[object, Command, list[bytes], int], None]
 _UNCOUNTED = Tally()
 """Absorbs the lookups that handlers report for entries without a local client."""
 _MARKS = (MULTI, EXEC)
-_CONTAINERS = (b"REDRAFT", b"XGROUP")
 _DATA_WRITE = Kind.DATA_WRITE
 RUN_NS = 1_000_000
 """If the threshold for slow commands is below this, commands are timed one by one and not run in bulk."""
@@ -181,7 +181,7 @@ class Executor:
         """Execute a source's calls without the fence and without a limit for their replies."""
         context, budget = self.write_context, self.write_context.replies
         saved = self.interceptor, self.event_emitter, context.effects, self.counts_calls, context.tally, self.on_slow
-        for argv in {(argv[0], len(argv), argv[0] in _CONTAINERS and argv[1]): argv for argv in argvs}.values():
+        for argv in {(argv[0], len(argv), argv[0] in CONTAINERS and argv[1]): argv for argv in argvs}.values():
             try:
                 self._table.lookup_logged(argv)
             except CommandError as error:  # unlike an unknown command in the log, it must not stop the replica

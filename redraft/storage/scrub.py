@@ -16,6 +16,7 @@ Thread safety: create checks and call `is_current` on the node's thread. The ste
 from __future__ import annotations
 
 import os
+from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -35,6 +36,8 @@ from redraft.storage.synced import read_sync_state
 
 CHUNK_BYTES = 32 * wal.BLOCK_BYTES
 RECORDS_PER_STEP = 32
+MAX_RECORD_ATTEMPTS = 5
+"""After this many, a pass leaves out the steps of a record's check, so that it reaches the later records."""
 MAX_BATCH_PIECES = 128
 """In a WAL batch with more fragments (4 MB), only the fragments' checksums are verified, not those of the entries."""
 DATABASE_FILES = ("CURRENT", "MANIFEST-*", "SYNCED*", "*.sst", "*.log")
@@ -158,6 +161,10 @@ def _manifest_version(path: Path) -> list[tuple[str, int, int]]:
     return version
 
 
+class _ReopenError(Exception):
+    """The space of the deleted files that a scan keeps open is needed."""
+
+
 def _scan_tables(
     path: Path,
     what: str,
@@ -169,6 +176,7 @@ def _scan_tables(
     options = ReadOptions()
     options.fill_cache(False)  # type: ignore[call-arg]  # rocksdict's stub lacks the argument
     cursor, failed_version = b"", None
+    attempts = Counter[bytes]()
     while True:
         version = _manifest_version(path)
         try:
@@ -181,9 +189,14 @@ def _scan_tables(
                 try:
                     iterator.seek(cursor)
                     while iterator.valid():
-                        if on_record is not None:
-                            for _ in on_record(iterator.key(), iterator.value()) or ():
+                        if on_record is not None and (steps := on_record(iterator.key(), iterator.value())):
+                            cursor = iterator.key()
+                            attempts[cursor] += 1  # each compaction makes it start again
+                            for _ in steps if attempts[cursor] <= MAX_RECORD_ATTEMPTS else ():
                                 yield 0
+                                if is_disk_short() and version != _manifest_version(path):
+                                    raise _ReopenError
+                            del attempts[cursor]
                         count += 1
                         if count % RECORDS_PER_STEP == 0:
                             cursor = iterator.key()
@@ -196,6 +209,8 @@ def _scan_tables(
                         return
                 finally:
                     del iterator  # A traceback would keep it, and with it the files, open.
+        except _ReopenError:
+            pass
         except StorageError:
             if failed_version == version == _manifest_version(path):
                 raise

@@ -18,7 +18,7 @@ from redraft.errors import UserError
 from redraft.levels import NEWEST
 from redraft.testing.launcher import REDRAFT, LoggedProcess
 from redraft.testing.polling import TIMEOUT_SECONDS, wait_until
-from redraft.testing.ports import free_port
+from redraft.testing.ports import free_port, release_port
 
 if TYPE_CHECKING:
     from redraft.server.processes.local_cluster import Child
@@ -181,6 +181,7 @@ def cluster(
             file.touch(0o600)
             file.write_bytes(os.fsencode(child.configuration))
             arguments = [file, *child.arguments, "--bind", Node.host]
+            stack.callback(release_port, port)
             started = Node(child.name, port, arguments, file.with_suffix(".log"), credentials)
             stack.callback(started.kill)
             return started

@@ -111,9 +111,9 @@ class ExpiringHash(Hash):
         Hash.move(self, moves)
         self.ttls.move(moves)
 
-    def remove_expired(self, now_ms: int, limit: int, *, by_position: bool = False) -> int:
+    def remove_expired(self, now_ms: int, limit: int) -> int:
         """Remove the `expired_fields`, and return their count."""
-        return self.remove_in_order(self.expired_fields(now_ms, limit, by_position=by_position))
+        return self.remove_in_order(self.expired_fields(now_ms, limit))
 
     def expired_fields(self, now_ms: int, limit: int, *, by_position: bool = False) -> list[bytes]:
         """Up to `limit` expired fields in (deadline, field) order, in which every version must remove them.

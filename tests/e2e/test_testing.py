@@ -18,6 +18,7 @@ import pytest
 import redis
 
 from redraft import testing
+from redraft.testing import ports
 from redraft.testing.launcher import LoggedProcess, spawn, spawn_piped
 
 MANUAL = Path(__file__).parents[2] / "docs" / "testing-applications.md"
@@ -150,3 +151,10 @@ def test_a_single_shard_gets_the_requested_replicas(recommended):
 def test_a_single_node_has_no_gateway():
     with pytest.raises(ValueError, match="use cluster"), testing.node(gateway=True):
         pass
+
+
+def test_the_ports_of_a_cluster_are_reserved_only_while_it_runs() -> None:
+    before = {*ports._given_ports}
+    with testing.node() as running:
+        assert ports._given_ports - before == {running.port}
+    assert ports._given_ports == before

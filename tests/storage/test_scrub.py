@@ -6,6 +6,7 @@ import errno
 import os
 import shutil
 from collections.abc import Callable
+from itertools import count
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -78,6 +79,19 @@ def test_a_missing_page_is_found_although_all_checksums_hold(open_node: Callable
     assert run_pass(node) == run_pass(node) == (1, 1)
     restarted = open_node(shutil.copytree(node.path, tmp_path / "crashed"))
     assert restarted.call(b"LRANGE", b"list", b"0", b"-1") == MEMBERS
+
+
+def test_a_value_whose_check_keeps_being_interrupted_does_not_stop_the_pass(node: Any, monkeypatch: Any) -> None:
+    versions, checked = count(), []
+    monkeypatch.setattr(scrub, "_manifest_version", lambda _: next(versions))
+
+    def check_record(key: bytes, record: bytes) -> list[None]:
+        checked.append(key)
+        return [None] * (key == checked[0])
+
+    check = Verifier(lambda: len(checked) <= 20).check_image(node.image.path, 1, lambda: True, lambda *_: check_record)
+    assert sum(1 for _ in check)
+    assert (checked.count(checked[0]), len({*checked}) > 40) == (scrub.MAX_RECORD_ATTEMPTS + 1, True)
 
 
 def test_a_closed_image_is_scrubbed_without_being_opened(node: Any) -> None:

@@ -32,6 +32,7 @@ from redraft.cli.common.progress import ProgressLine
 from redraft.cluster.invitation import MAX_REPLICAS, SHARED_PORT
 from redraft.common.addresses import is_loopback, split_address
 from redraft.common.plural import counted
+from redraft.error_codes import LEVEL_TOO_LOW
 from redraft.errors import EXIT_REFUSED, EXIT_UNKNOWN_OUTCOME, EXIT_UNREACHABLE, UserError
 from redraft.ids import MAX_SHARDS
 
@@ -152,8 +153,15 @@ def _replicas_of_one_shard(node: NodeClient, requested: int | None, nodes: int) 
         is_recommended = node("CONFIG", "GET", "recommended")[1:] == [b"yes"]
     except RefusedError:  # CONFIG is renamed or not permitted
         is_recommended = False
-    if is_recommended and requested:
-        node("REDRAFT", "CONFIGURE", "replicas", str(requested))
+    deadline = time.monotonic() + BOOTSTRAP_SECONDS
+    while is_recommended and requested:
+        try:
+            node("REDRAFT", "CONFIGURE", "replicas", str(requested))
+            break
+        except RefusedError as error:  # a new cluster raises its feature level shortly after its first election
+            if not LEVEL_TOO_LOW.matches(error) or time.monotonic() > deadline:
+                raise
+        time.sleep(0.2)
     return min(nodes, requested or DEFAULT_REPLICAS) if is_recommended else nodes
 
 

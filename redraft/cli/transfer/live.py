@@ -198,7 +198,14 @@ class LiveImport:
         shards = Shards(self._connector)
         evictions = EvictionWatch(shards)
         loader = Loader(
-            self._connector, shards, existing, self._line, sum(counts.values()), scanned.part, self._features
+            self._connector,
+            shards,
+            existing,
+            self._line,
+            sum(counts.values()),
+            scanned.part,
+            self._features,
+            left_out=lambda: scanned.found.unselected,
         )
         self._copy_indexes(loader)
         loader.load(scanned.records())

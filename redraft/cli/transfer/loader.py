@@ -46,14 +46,16 @@ class Loader:
         part: Callable[[], float],
         features: Features,
         deadlines: Deadlines | None = None,
+        left_out: Callable[[], int] = lambda: 0,
     ) -> None:
         """`total` is the expected number of keys; `part` returns the fraction of the source read. `deadlines`
-        suspends expiry if commands will follow. Raises UserError."""
+        suspends expiry if commands will follow. `left_out` counts the keys of `total` that were read, but not selected.
+        Raises UserError."""
         self.features = features
         self._deadlines = deadlines
         self._line = line
         self._total = total
-        self._part = part
+        self._part, self._left_out = part, left_out
         self._began = self._shown_at = time.monotonic()
         self.keys = 0
         """How many keys have been written."""
@@ -143,7 +145,8 @@ class Loader:
 
     def _status_line(self, now: float) -> str:
         done, part, seconds = self.keys + self.kept + self.refused, self._part(), now - self._began
-        part = min(part, done / self._total) if self._total else part  # reading runs ahead of the target
+        if self._total:  # reading runs ahead of the target
+            part = min(part, (done + self._left_out()) / self._total)
         left = f", about {seconds * (1 - part) / part:.0f} s left" if 0 < part < 1 else ""
         return f"{unfinished(part)}, {done:,} of {counted(self._total, 'key')}, {done / seconds:,.0f} keys/s{left}"
 

@@ -18,7 +18,6 @@ from redraft.commands import errors
 from redraft.commands.command import Command
 from redraft.errors import CommandError
 from redraft.node.admission.denials import Denials
-from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.sessions.blocked import WaitKind
 from redraft.node.sessions.registry import SessionRegistry
@@ -70,8 +69,6 @@ class AccessControl:
         self.denials = denials
         self.has_restricted = False
         """Whether any session has ever been restricted. Until then, scripts need not identify their callers."""
-        self.permissions_changed: Event[[Session]] = Event()
-        """A client's permissions changed, by a login or by a change of its user."""
         node.users.changed.subscribe(self._on_users_changed)
         registry.exec_undo.user_restored.subscribe(self._restore_user)
 
@@ -103,8 +100,6 @@ class AccessControl:
         session.permissions = None if permissions is None or permissions.is_unrestricted else permissions
         if session.permissions is not before:
             self.has_restricted = True
-            if not session.is_internal and session.permissions != before:
-                self.permissions_changed.emit(session)
 
     def _restore_user(self, session: Session, name: bytes) -> None:
         """Undo a login. The earlier user may have been changed or deleted since."""

@@ -10,7 +10,7 @@ A session's commands take effect in order:
   the backlog with all later commands until no replies are pending.
 
 `route` handles a chunk that `Admission.admit_run` admits as one run, and is deliberately flat. A chunk of different
-commands goes to `MixedDispatch`. What remains is dispatched call by call, and any call that is not an admitted data
+commands goes to `_dispatch_mixed`. What remains is dispatched call by call, and any call that is not an admitted data
 command goes through the resolver to `dispatch_resolved`. All paths give the same replies, and reach the shard only
 through `ShardAccess`.
 

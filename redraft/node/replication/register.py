@@ -134,16 +134,27 @@ class Register:
             if error.text != OUTDATED:
                 raise
 
+    async def _unify(self, newest: ReplicationState, positions: list[Position]) -> None:
+        """Give all shards the newest state. A standby is only as complete as its least advanced shard."""
+        state = structs.replace(newest, version=newest.version + 1, needs_copy=False, accepted=0)
+        if state.role is Role.STANDBY:
+            position = newest.position and min(positions, key=attrgetter("complete_ms"))
+            state = structs.replace(state, needs_copy=True, position=position, copy_version=newest.version)
+        try:
+            await self._try_apply(_Apply(self._session(), ANY_VERSION, state, b""))
+        except CommandError as error:
+            if error.text != OUTDATED:
+                raise
+
     async def _maybe_read(self, token: bytes) -> Reading | None:
         """None if it had to change the state."""
         known, complete_ms = self._status.state, self._status.complete_ms()
         began_ms, cut = self._node.clock.now_ms(), await self._cut(READ_STATE, token)
         reports = dict(zip(cut.indexes, map(decode_report, map(_payload, cut.replies)), strict=True))
-        states = [each.state for each in reports.values() if each.has_slots]
+        states = [each.state for each in reports.values() if each.owns_slots]
         state = max(states, key=attrgetter("version"))
-        if any(each != state for each in states):  # a recovery has left the shards at different times
-            state = structs.replace(state, version=state.version + 1, needs_copy=state.role is Role.STANDBY, accepted=0)
-            await self._try_apply(_Apply(self._session(), ANY_VERSION, state, b""))
+        if any(each != state for each in states):  # after a failed effect or a recovery
+            await self._unify(state, [each.position for each in states if each.position])
             return None
         if state.receipts:
             await self._advance_receipts(state, has_more=any(each.has_receipts_left for each in reports.values()))
@@ -156,7 +167,7 @@ class Register:
         if (own := state.position) and state.has_copy_of(known) and own.complete_ms < complete_ms:
             state = structs.replace(state, position=structs.replace(own, complete_ms=complete_ms))  # it has been idle
         position = Position(self._identity(state), points, began_ms, fence=state.active_fence)
-        return Reading(state, position, all(each.is_empty for each in reports.values() if each.has_slots))
+        return Reading(state, position, all(each.is_empty for each in reports.values() if each.owns_slots))
 
     async def write(self, state: ReplicationState, effects: bytes = b"", **changes: Any) -> ReplicationState:
         """If `state` is current, change it and apply a source's effects in one transaction. Returns the new state.

@@ -71,10 +71,11 @@ class ClusterActivity:
     def _merge(self, members: list[NodeId], reports: dict[NodeId, Report]) -> Activity:
         now_ms = cluster_time_ms(self._node)
         self._store(reports, interval_at(now_ms - SAMPLING_DELAY_MS))
+        expected = {*self._node.config.metadata.nodes}
         return Activity(
             now_ms,
             [
-                point if self._samples[interval].keys() >= {*members} else point._replace(is_partial=True)
+                point if self._samples[interval].keys() >= expected else point._replace(is_partial=True)
                 for interval, point in sorted(self._points.items())
             ],
             self._merge_migrations(reports.values()),

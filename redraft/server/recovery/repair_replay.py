@@ -15,7 +15,7 @@ from itertools import starmap
 
 from msgspec import structs
 
-from redraft.commands.replication import ANY_VERSION, APPLY, INSTALL, apply_call
+from redraft.commands.replication import APPLY, INSTALL, apply_call, is_applicable
 from redraft.errors import CommandError
 from redraft.keyspace import idempotency
 from redraft.keyspace.image_keys import image_key, prefix_of
@@ -98,7 +98,7 @@ class ReplayFilter:
 
     def _filter_effects(self, argv: list[bytes]) -> list[bytes]:
         old, expected, new, effects = self._replication, int(argv[2]), decode_state(argv[3]), argv[4]
-        if ANY_VERSION < expected < old.version:
+        if expected < old.version and not is_applicable(expected, old, new):
             return argv  # It has no effect.
         if not old.staging and (calls := [*effects_of(argv)]):
             admitted = []

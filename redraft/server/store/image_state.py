@@ -98,7 +98,7 @@ def with_verified_pages(
     verification = page_verification(point, read_page)
     for key, record in records:
         if header.is_header(record):
-            deque(verification(key, record), maxlen=0)
+            deque(verification(key, record) or (), maxlen=0)
         yield key, record
 
 

@@ -13,7 +13,7 @@ from redraft.commands.effect_rules import RULES
 from redraft.commands.replication import DIVERGED, INSTALL, OUTDATED, apply_call
 from redraft.commands.table import TABLE
 from redraft.keyspace import bulk
-from redraft.keyspace.replication import INITIAL, Needs, Receipts, Role
+from redraft.keyspace.replication import INITIAL, Needs, Position, Receipts, Role
 from redraft.node.replication.coroutines import Task
 from redraft.node.transactions.participant.outcomes import Outcomes
 from redraft.resp.parser import unpack_calls
@@ -309,3 +309,19 @@ def test_a_batch_in_doubt_delays_only_reads_of_what_it_may_change(effect, waits)
         assert run(fleet, f"GET {key_in(1, 'other')}") == ([] if waits else [None])
         assert run(fleet, f"GET {key_in(3)}") == ([] if effect.startswith("SWAP") else [None])
         assert run(fleet, f"GET {other}") == ([] if effect.startswith("SWAP") else [b"1"])
+
+
+def test_a_batch_that_fails_in_one_shard_does_not_count_as_complete():
+    world, before = standby(), Position("west", {}, 1000)
+    assert not apply(world, f"SET {A} 1", position=before)
+    assert apply(world, f"LPUSH {A} 1", f"SET {B} 1", position=Position("west", {}, 2000)).startswith(DIVERGED)
+    assert finish(world, world.node.replication.requests.promote()) == before.complete_ms
+
+
+def test_a_late_repair_of_the_state_does_not_undo_a_promotion():
+    world = standby()
+    service, seen = world.node.replication, world.node.replication.status.state
+    assert not apply(world, needs_copy=True)
+    finish(world, service.requests.promote())
+    finish(world, service.register._unify(seen, []))
+    assert finish(world, service.register.read()).state.role is Role.PRIMARY

@@ -140,3 +140,11 @@ def test_a_new_owner_waits_for_its_own_seal_and_for_nothing_later():
     add(2, (4, 1, (7, 2, MoveStep.OWN)), (5, 15))
     add(3, (6, 16))
     assert (merged.take()[0].commands, merged.overflowing) == (b"1 2 3 4 5 6 7 ", set())
+
+
+def test_a_position_does_not_go_back_behind_entries_without_records():
+    merged = merge.Merge(START)
+    merged.feeds[1].add(Page([], Point(5, 2)), 1)
+    assert merged.take()[0].position.points[1] == (5, 2)
+    merged.feeds[1].add(Page([Record(6, 2, 9, Effects([b"x"]))], Point(6, 2)), 2)
+    assert merged.take()[0].position.points[1] == (5, 2)

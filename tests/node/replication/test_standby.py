@@ -8,8 +8,9 @@ from unittest import mock
 import pytest
 
 from redraft.commands import staged_values
-from redraft.keyspace.replication import Role
+from redraft.keyspace.replication import NEW_SHARD, Point, Role
 from redraft.node.replication import register
+from redraft.node.replication.coroutines import sleep
 from redraft.node.replication.standby.following import Following
 from redraft.node.replication.status import Progress
 from redraft.node.replication.stream import effect_log, source
@@ -326,3 +327,17 @@ def test_a_new_copy_corrects_a_complete_time_that_was_too_late():
     east("REDRAFT STANDBY PROMOTE")
     regions.follow("east", "west", "DISCARD")
     regions.until(lambda: status.complete_ms() <= regions.nodes("west")[0].now_ms)
+
+
+def test_the_stream_after_a_copy_stays_pinned_until_it_is_read_also_in_new_shards():
+    async def stay(self, position):
+        await sleep(self._node, 1 << 30)
+
+    regions = Regions(west="one shard", east="one node")
+    with mock.patch.object(Following, "_stream", stay):
+        regions.call("east", ("REDRAFT", "STANDBY", "FOLLOW", regions.addresses("west")))
+        regions.until(lambda: regions.status("east").state.position)
+        regions.pass_time(source.PIN_MS + 1000)
+    is_needed = regions.nodes("west")[0].replication.source._is_needed
+    assert is_needed(effect_log.Segment(1, Point(1, 1), Point(1 << 30, 1)))
+    assert is_needed(effect_log.Segment(2, NEW_SHARD, Point(3, 1)))

@@ -211,7 +211,8 @@ class Link:
                 if active_ms != (active_ms := self.session.last_active_ms) or not self.is_psync:
                     heard_ms = self._running_ms()
                 self._check_timeout(heard_ms, "it has acknowledged nothing")
-                self._check_timeout(advanced_ms, "this node has not reached the leaders of all shards")
+                if not reader.awaits_gap:  # it ends by itself, and a new link would begin that wait again
+                    self._check_timeout(advanced_ms, "this node has not reached the leaders of all shards")
         finally:
             reading.cancel()
 

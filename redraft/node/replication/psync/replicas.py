@@ -149,7 +149,9 @@ class Replicas:
         if takes_new_id:
             history = structs.replace(history, id=self._new_id(), first_offset=offset, parent=history.id)
             self.histories.extend(history, found.missed, found.mark)
-        for session in [session for session, each in self.links.items() if each.history == history]:
+        for session in [
+            session for session, each in self.links.items() if each.history and each.history.id == replication_id
+        ]:
             self._tasks[session].cancel("ERR it has connected again")
         try:
             link.attach(history, await self._source.open(decode_position(found.mark.position)), found.mark)

@@ -25,6 +25,7 @@ NOT_EMPTY = (
     "then use --discard (DISCARD), or redraft standby rejoin for a former source"
 )
 NOT_THE_SOURCE = "ERR this cluster is a standby, whose source may still accept writes: run this at the source"
+MAY_BE_FENCED = "this cluster may now refuse writes: repeat this, or undo it with redraft standby promote --force"
 MAX_NAMED_USERS = 10
 _UNLINKED: dict[str, Any] = {"peer": None, "staging": 0, "fence": 0, "accepted": 0, "needs_copy": False}
 
@@ -64,8 +65,11 @@ class RoleRequests:
             )
         if is_empty and not discards and state.role is Role.PRIMARY:  # a write may have followed the check
             state = await register.write(state, role=Role.FENCED, **_UNLINKED)
-            if not (is_empty := (await register.read()).is_empty):
-                await register.write(state, role=Role.PRIMARY)
+            try:
+                if not (is_empty := (await register.read()).is_empty):
+                    await register.write(state, role=Role.PRIMARY)
+            except CommandError as error:
+                raise CommandError(f"{error.text}; {MAY_BE_FENCED}") from None
         if not (is_empty or discards):
             raise CommandError(NOT_EMPTY)
         await register.update(lambda _: _UNLINKED | linked | {"role": Role.STANDBY, "position": None, "users_index": 0})

@@ -49,6 +49,8 @@ class Feed:
 
     def add(self, page: Page, round_number: int) -> None:
         """Append the records after `fetched`."""
+        if not self.records:  # entries without records have moved the position
+            self.passed = self.fetched
         for record in page.records:
             self.records.append((record, round_number))
             self.size_bytes += record.size_bytes()

@@ -66,6 +66,11 @@ class Reader:
         """About the size of the known effects after `position`."""
         return sum([each.size_bytes + each.remaining_bytes for each in self._merge.feeds.values()])
 
+    @property
+    def awaits_gap(self) -> bool:
+        """Whether it is about to find that records are `GONE`, unless an absent node returns with them."""
+        return any(self._node.monotonic_ms() < each + 2 * GAP_WAIT_MS for each in self._gaps_since_ms.values())
+
     async def read(self, *, is_stepwise: bool = False) -> Batch:
         """The next batch, which is empty if one round of fetching finds nothing to pass on. Raises CommandError with
         `GONE`."""

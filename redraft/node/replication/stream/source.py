@@ -10,7 +10,7 @@ from contextlib import suppress
 from redraft.errors import CommandError
 from redraft.ids import MAX_SHARDS, GroupId, NodeId
 from redraft.keyspace.ownership import has_slots
-from redraft.keyspace.replication import WITHOUT_SLOTS, Point, Position, ReplicationState, Role
+from redraft.keyspace.replication import NEW_SHARD, WITHOUT_SLOTS, Point, Position, ReplicationState, Role
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.replication.coroutines import Task, sleep
 from redraft.node.replication.register import Register
@@ -122,8 +122,11 @@ class StreamSource:
 
     def _is_needed(self, segment: Segment) -> bool:
         now_ms = self._node.monotonic_ms()
-        points = [each[segment.shard] for until_ms, each in self._pins if until_ms > now_ms and segment.shard in each]
-        return any(each.term != WITHOUT_SLOTS and each.log_index < segment.last.log_index for each in points)
+        points = [each.get(segment.shard, NEW_SHARD) for until_ms, each in self._pins if until_ms > now_ms and each]
+        return any(
+            each == segment.after if each.term == WITHOUT_SLOTS else each.log_index < segment.last.log_index
+            for each in points
+        )
 
     def _watch_provisional(self) -> None:
         is_watching = self._watcher is not None and not self._watcher.is_done

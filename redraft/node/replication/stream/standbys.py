@@ -5,11 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from redraft.errors import CommandError
+from redraft.keyspace.replication import Position
 from redraft.node.base.state import ShardState
 from redraft.node.core import NodeCore
+from redraft.node.replication.coroutines import Task, sleep
 from redraft.node.replication.register import Register
 from redraft.node.replication.stopped import StoppedFollowers
-from redraft.node.replication.stream.full_copy import FullCopies, FullCopy
+from redraft.node.replication.stream.full_copy import UNREAD_MS, FullCopies, FullCopy
 from redraft.node.replication.stream.messages import (
     Changes,
     Chunks,
@@ -20,7 +22,7 @@ from redraft.node.replication.stream.messages import (
     Read,
     Request,
 )
-from redraft.node.replication.stream.reader import ROUND_BYTES, Reader
+from redraft.node.replication.stream.reader import ANNOUNCE_MS, ROUND_BYTES, Reader
 from redraft.node.replication.stream.records import Batch
 from redraft.node.replication.stream.source import StreamSource
 from redraft.node.replication.users import UserCopier
@@ -38,6 +40,8 @@ class Standby:
 
     reader: Reader | None = None
     copy: FullCopy | None = None
+    pinning: Task[None] | None = None
+    """Keeps what follows a complete copy until the first read."""
     users_index: int = -1
     is_full: bool = False
     complete_ms: int = 0
@@ -63,8 +67,12 @@ class Standbys:
 
     def forget(self, session: Session) -> None:
         """Release a connection's state."""
-        if (standby := self.connected.pop(session, None)) is not None and standby.copy is not None:
+        if (standby := self.connected.pop(session, None)) is None:
+            return
+        if standby.copy is not None:
             standby.copy.close()
+        if standby.pinning is not None:
+            standby.pinning.cancel()
 
     async def answer(self, session: Session, request: Request) -> Identity | Description | Changes | Chunks:
         """Raises CommandError."""
@@ -95,6 +103,8 @@ class Standbys:
             batches.append(await reader.read(is_stepwise=request.is_stepwise))
             if not reader.has_more:
                 break
+        if standby.pinning is not None:
+            standby.pinning.cancel()
         index = self._node.config.users.index
         users = None if index == standby.users_index else self._users.current()
         standby.reader, standby.users_index = reader, index
@@ -109,7 +119,15 @@ class Standbys:
                 self.stopped.note(session.host, NO_ROOM, NO_ROOM_FOR_COPY_MS)
         if (standby := self.connected.get(session)) is None or standby.copy is None:
             raise CommandError("ERR this connection has no full copy in progress")
-        if (chunks := await standby.copy.read()).end is not None:
+        if (end := (chunks := await standby.copy.read()).end) is not None:
             self.forget(session)
-            self.connected[session] = Standby(is_full=standby.is_full)
+            pinning = Task(self._node, self._pin(end.position))
+            self.connected[session] = Standby(pinning=pinning, is_full=standby.is_full)
         return chunks
+
+    async def _pin(self, position: Position) -> None:
+        """Installing a copy may take longer than an announcement lasts."""
+        reader = await self._source.open(position)
+        for _ in range(UNREAD_MS // ANNOUNCE_MS):
+            reader.announce()
+            await sleep(self._node, ANNOUNCE_MS)
