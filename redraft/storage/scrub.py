@@ -25,7 +25,7 @@ from typing import NamedTuple
 
 from rocksdict import Rdict, ReadOptions
 
-from redraft.errors import CorruptDataError, StorageError
+from redraft.errors import CorruptDataError, RedraftError, StorageError
 from redraft.storage import sideloaded, wal
 from redraft.storage.image_records import META_KEY, ImageMeta, decode_meta
 from redraft.storage.log_records import check_record, crc_of
@@ -161,7 +161,7 @@ def _manifest_version(path: Path) -> list[tuple[str, int, int]]:
     return version
 
 
-class _ReopenError(Exception):
+class _ReopenError(RedraftError):
     """The space of the deleted files that a scan keeps open is needed."""
 
 

@@ -134,11 +134,11 @@ class Register:
             if error.text != OUTDATED:
                 raise
 
-    async def _unify(self, newest: ReplicationState, positions: list[Position]) -> None:
+    async def _unify(self, newest: ReplicationState, positions: list[Position | None]) -> None:
         """Give all shards the newest state. A standby is only as complete as its least advanced shard."""
         state = structs.replace(newest, version=newest.version + 1, needs_copy=False, accepted=0)
         if state.role is Role.STANDBY:
-            position = newest.position and min(positions, key=attrgetter("complete_ms"))
+            position = min(positions, key=lambda each: -1 if each is None else each.complete_ms)
             state = structs.replace(state, needs_copy=True, position=position, copy_version=newest.version)
         try:
             await self._try_apply(_Apply(self._session(), ANY_VERSION, state, b""))
@@ -154,7 +154,7 @@ class Register:
         states = [each.state for each in reports.values() if each.owns_slots]
         state = max(states, key=attrgetter("version"))
         if any(each != state for each in states):  # after a failed effect or a recovery
-            await self._unify(state, [each.position for each in states if each.position])
+            await self._unify(state, [each.position for each in states])
             return None
         if state.receipts:
             await self._advance_receipts(state, has_more=any(each.has_receipts_left for each in reports.values()))

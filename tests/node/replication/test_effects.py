@@ -323,5 +323,12 @@ def test_a_late_repair_of_the_state_does_not_undo_a_promotion():
     service, seen = world.node.replication, world.node.replication.status.state
     assert not apply(world, needs_copy=True)
     finish(world, service.requests.promote())
-    finish(world, service.register._unify(seen, []))
+    finish(world, service.register._unify(seen, [None]))
     assert finish(world, service.register.read()).state.role is Role.PRIMARY
+
+
+def test_a_first_copy_that_only_some_shards_have_is_complete_up_to_no_time():
+    world = standby()
+    assert not apply(world, f"SET {A} 1")
+    assert apply(world, f"LPUSH {A} 1", position=Position("west", {}, 2000)).startswith(DIVERGED)
+    assert finish(world, world.node.replication.requests.promote()) == 0

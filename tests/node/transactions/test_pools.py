@@ -8,7 +8,7 @@ import pytest
 
 from redraft.keyspace.key_set import KeySet
 from redraft.node.transactions.availability import Placement
-from redraft.node.transactions.commit.attempt import batches_of
+from redraft.node.transactions.commit.attempt import Attempt, batches_of
 from redraft.node.transactions.commit.coordinator import ABANDONED
 from redraft.node.transactions.commit.lock_set import LockSet
 from redraft.node.transactions.cut import CutOperation
@@ -114,3 +114,20 @@ def test_pooled_reads_start_when_a_read_of_whole_shards_ends():
         Branches.enqueue(*call)
     fleet.settle()
     assert reader.replies() == [[b"1", b"1"]]
+
+
+def test_a_pool_that_loses_a_leader_while_committing_counts_as_stuck():
+    fleet = sharded_fleet()
+    coordinator = fleet[1].node.transactions.coordinator
+    with prepared(fleet, f"MSET {A} 0 {B} 0"):
+        transfers(fleet, 40)
+        fleet.pass_time(3 * RAFT_TICK_MS)
+        silence = mock.patch.object(Attempt, "on_vote")
+        silence.start()
+    try:
+        (pool,) = [each for each in coordinator.attempts.values() if each.is_pool]
+        fleet.cut(2)
+        fleet.pass_time(1500)
+        assert (pool.is_pool, pool.locks.has_all, pool.is_stuck) == (True, False, True)
+    finally:
+        silence.stop()

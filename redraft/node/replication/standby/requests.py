@@ -63,16 +63,19 @@ class RoleRequests:
                 f"ERR following would delete the users that only this cluster has ({names}): create them at the "
                 "source, or use --discard (DISCARD)"
             )
-        if is_empty and not discards and state.role is Role.PRIMARY:  # a write may have followed the check
-            state = await register.write(state, role=Role.FENCED, **_UNLINKED)
-            try:
+        is_fencing = is_empty and not discards and state.role is Role.PRIMARY  # a write may have followed the check
+        try:
+            if is_fencing:
+                state = await register.write(state, role=Role.FENCED, **_UNLINKED)
                 if not (is_empty := (await register.read()).is_empty):
                     await register.write(state, role=Role.PRIMARY)
-            except CommandError as error:
-                raise CommandError(f"{error.text}; {MAY_BE_FENCED}") from None
+            if is_empty or discards:
+                standby = {"role": Role.STANDBY, "position": None, "users_index": 0}
+                await register.update(lambda _: _UNLINKED | linked | standby)
+        except CommandError as error:
+            raise CommandError(f"{error.text}; {MAY_BE_FENCED}" if is_fencing else error.text) from None
         if not (is_empty or discards):
             raise CommandError(NOT_EMPTY)
-        await register.update(lambda _: _UNLINKED | linked | {"role": Role.STANDBY, "position": None, "users_index": 0})
         log.warning("this cluster is now a standby of %s", ", ".join(addresses))
 
     async def promote(self) -> int:

@@ -157,7 +157,7 @@ class Attempt:
     @property
     def is_stuck(self) -> bool:
         """Whether it is not expected to end soon."""
-        is_queued = self.is_pool and not self.locks.has_all  # behind the pools of other nodes
+        is_queued = self.is_pool and not (self._has_submitted or self.locks.has_all)  # behind the pools of other nodes
         is_late = self._env.messenger.is_late(self._ticks) and not is_queued
         return is_late or (self.locks.is_blocked and not self.locks.is_briefly_reserved)
 
