@@ -134,7 +134,8 @@ INTERNAL_READS = (
 def test_writes_declare_their_keys_unless_listed_as_exceptions() -> None:
     """Routing and WATCH use key positions. Only whole-database writes and scripts may have none."""
     writes = [each for each in EVERY if each.kind is Kind.DATA_WRITE and SPECULATIVE not in each.traits]
-    internal = {f"redraft|{name}" for name in INTERNAL if name not in ("evict", "store", "wait-remove", "wait-retry")}
+    with_keys = ("evict", "store", "adopt", "wait-remove", "wait-retry")
+    internal = {f"redraft|{name}" for name in INTERNAL if name not in with_keys}
     keyless = {"flushall", "flushdb", "swapdb", "ft.create", "ft.dropindex", *internal}
     keyless |= {"ft.alter", "ft.aliasadd", "ft.aliasupdate", "ft.aliasdel"}
     assert {each.name for each in writes if each not in WITH_KEYS} == keyless
