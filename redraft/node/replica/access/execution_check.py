@@ -7,7 +7,8 @@ time slice. So whatever executes commands asks `allows` first, and does not wait
 * a leader's permit has not been outlived by its leadership;
 * the shard's own log gives it the slots of all keys. The routing of another node or of a batcher is not trusted.
 
-Cross-shard operations compare the same log with their routing when they get their locks (`transactions.commit.lock_set`).
+Cross-shard operations compare the same log with their routing when they get their locks
+(`transactions.commit.lock_set`).
 """
 
 from __future__ import annotations
