@@ -41,9 +41,11 @@ class Client:
         except exceptions.ClusterDownError as error:  # a node whose disk hangs refuses the handshake
             raise exceptions.ConnectionError(str(error)) from error
 
-    def pipeline(self, commands: list[list[str]]) -> list[Any]:
+    def pipeline(self, commands: list[list[str]], blocks_seconds: float = 0) -> list[Any]:
         """Send commands and return their replies, with errors as `ReplyError`. Raises one of BROKEN."""
         self._connection.send_packed_command(self._connection.pack_commands(commands))
+        if blocks_seconds:
+            self._connection.can_read(blocks_seconds)
         return [self._read() for _ in commands]
 
     def _read(self) -> Any:

@@ -26,6 +26,7 @@ class Links:
         self._listing_lock, self._listed_pid, self._listed_at, self._ports = Lock(), 0, 0.0, set()
         self._process = context.Process(target=self._serve, args=(targets,), daemon=True)
         self._process.start()
+        self.pid = self._process.pid
 
     def isolate(self, port: int, pid: int) -> None:
         """Hold back all data to and from a node and its children until `heal`, as TCP does when packets are lost."""

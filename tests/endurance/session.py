@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 import uuid
 from collections import Counter
+from collections.abc import Callable
 from random import Random
 from typing import Any
 
@@ -24,35 +25,45 @@ NOT_EXECUTED = {"CLUSTERDOWN", "LOADING", "TRYAGAIN", "EXECABORT"}
 class Session:
     """For one thread. Any error that a failover does not explain raises AssertionError."""
 
-    def __init__(self, cluster: Cluster, random: Random) -> None:
-        self._cluster, self.random = cluster, random
+    def __init__(self, cluster: Cluster, random: Random, nodes: Callable[[], list[int]]) -> None:
+        """It connects to one of `nodes`, or to another node of the same cluster if only failed ones remain."""
+        self._cluster, self.random, self._nodes = cluster, random, nodes
         self._client: Client | None = None
+        self._node = self._failed_node = 0
         self.latencies: list[tuple[float, float]] = []
         """The monotonic start and the milliseconds of each successful request."""
         self.errors: Counter[str] = Counter()
 
-    def attempt(self, *commands: list[Any]) -> tuple[Outcome, list[Any]]:
-        """Send a pipeline once."""
-        if not self.random.randrange(REQUESTS_PER_CONNECTION):
+    def _connect(self) -> Client:
+        preferred, serving = {*self._nodes()}, {*self._cluster.serving}
+        running = self._cluster.servers.keys() - {self._failed_node}
+        nodes = (running & preferred or running & serving) if preferred <= serving else preferred
+        self._node = self.random.choice(sorted(nodes))
+        options = {"username": "app", "protocol": 3, **self._cluster.client_options}
+        return Client(HOST, self._cluster.ports[self._node], TIMEOUT_SECONDS, **options)
+
+    def attempt(self, *commands: list[Any], blocks_seconds: float = 0) -> tuple[Outcome, list[Any]]:
+        """Send a pipeline once. The latency of one that blocks is not recorded."""
+        if self._node not in self._nodes() or not self.random.randrange(REQUESTS_PER_CONNECTION):
             self.close()
         try:
-            if self._client is None:
-                port = self._cluster.ports[self.random.choice(list(self._cluster.servers))]
-                options = {"username": "app", "protocol": 3, **self._cluster.client_options}
-                self._client = Client(HOST, port, TIMEOUT_SECONDS, **options)
+            self._client = self._client or self._connect()
             began = time.monotonic()
-            replies = self._client.pipeline(list(commands))
+            replies = self._client.pipeline(list(commands), blocks_seconds)
         except BROKEN:
             codes = {"connection"}
         else:
             parts = replies[-1] if isinstance(replies[-1], list) else []
             errors = [str(each) for each in (*replies, *parts) if isinstance(each, ReplyError)]
             if not errors:
-                self.latencies.append((began, (time.monotonic() - began) * 1000))
+                self._failed_node = 0
+                if not blocks_seconds:
+                    self.latencies.append((began, (time.monotonic() - began) * 1000))
                 return Outcome.DONE, replies
             codes = {each.split()[0] for each in errors}
             assert codes <= {*NOT_EXECUTED, "UNKNOWN"}, f"{set(errors)} for {commands!r:.300}"
         self.errors.update(codes)
+        self._failed_node = self._node
         self.close()
         return Outcome.FAILED if codes <= NOT_EXECUTED else Outcome.UNKNOWN, []
 

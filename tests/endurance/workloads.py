@@ -32,6 +32,9 @@ def batches(numbers: range, size: int = 200) -> list[range]:
 
 
 class Workload:
+    PINS_CONNECTIONS = False
+    """Whether each session returns to one node. Idle ones would otherwise collect at those that are never killed."""
+
     def fill(self, session: Session) -> None:
         """Most start empty."""
 
@@ -71,9 +74,11 @@ class Values(Workload):
 
 
 class Jobs(Workload):
-    """A reliable queue with two blocking workers. Each job must finish exactly once."""
+    """A reliable queue with a thousand blocked workers. Each job must finish exactly once."""
 
-    WAITING, ACTIVE = "app:waiting", ("app:active:0", "app:active:1")
+    PINS_CONNECTIONS = True
+    WAITING, ACTIVE = "app:waiting", tuple(f"app:active:{each}" for each in range(1000))
+    BLOCK_SECONDS = 60, 180
     ADD = "redis.call('HSET', 'app:job:' .. ARGV[1], 'data', ARGV[2]) return redis.call('LPUSH', KEYS[1], ARGV[1])"
     FINISH = """local id = redis.call('RPOP', KEYS[1])
         if not id then return false end
@@ -84,6 +89,8 @@ class Jobs(Workload):
     def __init__(self) -> None:
         self._added = 0
         self._finished: list[int] = []
+        self._in_doubt: set[str] = set()
+        """The lists whose last BLMOVE failed, and may still take a job."""
         self.steps = [self._add, *(partial(self._work, active) for active in self.ACTIVE)]
 
     def _add(self, session: Session) -> None:
@@ -92,13 +99,18 @@ class Jobs(Workload):
         assert backlog < 1000, "the workers get no jobs"
 
     def _work(self, active: str, session: Session) -> None:
-        session.attempt(["BLMOVE", self.WAITING, active, "RIGHT", "LEFT", 1])
+        seconds = session.random.randint(*self.BLOCK_SECONDS)
+        _, replies = session.attempt(["BLMOVE", self.WAITING, active, "RIGHT", "LEFT", seconds], blocks_seconds=seconds)
+        if replies == [None] and active not in self._in_doubt:
+            return
+        (self._in_doubt.discard if replies else self._in_doubt.add)(active)
         while job := session.once("EVAL", self.FINISH, 1, active):
             assert job[1] == payload(int(job[0]))[:200], f"job {job[0]} has lost its data"
             self._finished.append(int(job[0]))
 
     def verify(self, session: Session) -> None:
-        queued = [int(each) for key in (self.WAITING, *self.ACTIVE) for each in session("LRANGE", key, 0, -1)]
+        lists = session.pipeline(*(["LRANGE", key, 0, -1] for key in (self.WAITING, *self.ACTIVE)))
+        queued = [int(each) for jobs in lists for each in jobs]
         assert sorted(queued + self._finished) == list(range(self._added)), "jobs were lost or duplicated"
 
 
@@ -111,7 +123,7 @@ class Transfers(Workload):
 
     def __init__(self) -> None:
         self._ledger: list[tuple[str, str, int]] = []
-        self.steps = [self._transfer, self._transfer, self._audit]
+        self.steps = [self._transfer, self._transfer, self.audit]
 
     def fill(self, session: Session) -> None:
         session.pipeline(*(["SET", each, self.OPENING, "NX"] for each in self.ACCOUNTS))
@@ -121,7 +133,7 @@ class Transfers(Workload):
         if session.once("EVAL", self.TRANSFER, 2, *transfer):
             self._ledger.append(transfer)
 
-    def _audit(self, session: Session) -> list[int]:
+    def audit(self, session: Session) -> list[int]:
         balances = list(map(int, session("MGET", *self.ACCOUNTS)))
         assert sum(balances) == self.OPENING * len(balances), f"a partial transfer is visible: {balances}"
         assert min(balances) >= 0, f"an account is overdrawn: {balances}"
@@ -132,7 +144,7 @@ class Transfers(Workload):
         for source, target, amount in self._ledger:
             expected[source] -= amount
             expected[target] += amount
-        assert self._audit(session) == list(expected.values()), "transfers were lost or duplicated"
+        assert self.audit(session) == list(expected.values()), "transfers were lost or duplicated"
 
 
 class Transactions(Workload):
