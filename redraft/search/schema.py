@@ -81,8 +81,13 @@ class Schema(msgspec.Struct, frozen=True, array_like=True):
 
     def lowers(self, field: Field) -> bool:
         """Whether sorting and aggregating see a field in lower case."""
-        is_normalized = "SORTABLE" in field.flags and not {"UNF", "CASESENSITIVE"} & {*field.flags}
-        return is_normalized and field.kind in (TAG, TEXT) and not self.is_json
+        return not self.is_json and is_normalized(field)
+
+
+def is_normalized(field: Field) -> bool:
+    """Whether a field is declared to be sorted without regard to case."""
+    has_flags = "SORTABLE" in field.flags and not {"UNF", "CASESENSITIVE"} & {*field.flags}
+    return has_flags and field.kind in (TAG, TEXT)
 
 
 @lru_cache(maxsize=1024)  # all 256 indexes, with and without aliases, and before an FT.ALTER

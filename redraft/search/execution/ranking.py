@@ -17,7 +17,8 @@ from redraft.search.index.segments import Table
 from redraft.search.index.snapshot import Snapshot
 from redraft.search.messages import Row
 from redraft.search.ordering import sorted_in_steps
-from redraft.search.schema import GEO, Field
+from redraft.search.schema import GEO, Field, is_normalized
+from redraft.search.unicode import lowered
 from redraft.search.work import Steps
 
 BATCH_ROWS = 256
@@ -57,26 +58,44 @@ class Ranked:
         (mask := numpy.zeros(len(self.table.keys), bool))[self.positions] = True
         return mask
 
-    def read_sort_values(self, field: Field, snapshot: Snapshot) -> Steps[None]:
-        """Set `sort_values` from a field. Raises CommandError, ColdReadError."""
+    def read_sort_values(self, field: Field, snapshot: Snapshot, *, is_legacy: bool) -> Steps[None]:
+        """Set `sort_values` from a field; see `Search.is_legacy`. Raises CommandError, ColdReadError."""
         columns = self.table.columns
         if field.kind != GEO and (column := columns.get((LOWERED, field.name)) or columns.get((VALUES, field.name))):
             self.sort_values, self._sort_texts = column.firsts(self.positions, numpy.nan), column.terms
             yield 10 + len(self.positions) / 300
+            if is_legacy and snapshot.index.schema.is_json and is_normalized(field):
+                yield from self._sort_in_lower_case(self.sort_values, column.terms)
             return
-        texts, values = {}, numpy.full(len(self.positions), numpy.nan)
+        texts = {}
         for at, position in enumerate(self.positions):
             text = (source := snapshot.source(self.table.keys[position])).get(field.identifier, as_array=False)
             if text is not None and text is not ABSENT:
                 texts[at] = text
             yield 10 + source.take_work()
-        ordered = yield from sorted_in_steps([*texts.values()])
-        self.sort_values, self._sort_texts = values, (by_rank := dict[int, bytes]())
+        self.sort_values = yield from self._rank_texts(texts, len(self.positions))
+
+    def _sort_in_lower_case(self, codes: Array, terms: Sequence[bytes]) -> Steps[None]:
+        """Older nodes sort JSON documents like this, and the coordinator merges the values of all shards."""
+        distinct, places = numpy.unique(codes, return_inverse=True)
+        yield 10 + len(codes) / 20
+        texts = {}
+        for at, code in enumerate(distinct.tolist()):
+            if code == code:
+                texts[at] = lowered(terms[int(code)])
+                yield 1 + len(texts[at]) / 100
+        self.sort_values = (yield from self._rank_texts(texts, len(distinct)))[places]
+
+    def _rank_texts(self, texts: dict[int, bytes], size: int) -> Steps[Array]:
+        """Move some texts to `_sort_texts`, and return an array with each one's rank at its former index."""
+        ordered, values = (yield from sorted_in_steps([*texts.values()])), numpy.full(size, numpy.nan)
+        self._sort_texts = by_rank = dict[int, bytes]()
         while texts:
             at, text = texts.popitem()
             values[at] = rank = bisect_left(ordered, text)
             by_rank[rank] = text
             yield 2
+        return values
 
     def keep_first(self, ranks: Array | None, count: int) -> Steps[None]:
         """Order the documents by ascending ranks and then by key, and keep the first ones."""

@@ -197,7 +197,9 @@ class Execution:
         if sort_by in ranked.distances:
             ranked.sort_values = ranked.distances[sort_by]
         elif sort_by is not None:
-            yield from ranked.read_sort_values(binding.field(sort_by), self._snapshot)
+            yield from ranked.read_sort_values(
+                binding.field(sort_by), self._snapshot, is_legacy=request.search.is_legacy
+            )
         if nearest is not None:
             yield from ranked.keep_first(ranked.distances[nearest.name], request.rows)
         elif ranked.sort_values is not None:

@@ -14,6 +14,7 @@ from redraft.node.routing.search.shards import Shards
 from redraft.node.searches import snapshots, tasks
 from redraft.node.searches.cursors import scrambled
 from redraft.search.index import old_values
+from redraft.values.paged.hash import PagedHash
 from support.search import CATALOG, Caller, search_fleet
 from support.search_samples import INDEXES, any_query, any_write, pages_of, small_sizes
 from support.shards import finish_moves
@@ -151,6 +152,20 @@ def test_a_write_copies_a_large_value_only_in_part(call, options, price, monkeyp
     assert call.replies()[0][2][-1] == price
 
 
+@pytest.mark.parametrize(("max_bytes", "is_copied"), [(old_values.MAX_PAGED_BYTES, True), (5000, False)])
+def test_a_write_copies_a_paged_value_only_up_to_a_lower_limit(max_bytes, is_copied, monkeypatch):
+    monkeypatch.setattr(old_values, "MAX_PAGED_BYTES", max_bytes)
+    with small_sizes():
+        call = Caller(search_fleet("one shard", paged_value_size=5000, page_size=512), 1)
+        call(CATALOG[0], *[f"HSET item:a{n} price 1" for n in range(10, 70)])
+        call(("HSET", "item:z", *range(4000)))
+        call.fleet.pass_time(500)
+        assert type(call.client.world.node.shards[0].shard.keyspace.databases[0].stored(b"item:z")) is PagedHash
+        cursor = call(CURSOR)[1]
+        reply = call("HSET item:z price 1", f"FT.CURSOR READ shop {cursor} COUNT 99")
+    assert len(reply[0][-1]) == 4000 if is_copied else "lost its snapshot" in str(reply)
+
+
 def test_a_cursor_keeps_a_position_and_only_the_old_values_ahead_of_it(call):
     cursor = call(*[f"HSET item:a{n} price 1" for n in range(10, 70)], CURSOR)[1]
     assert len(call.client.world.node.searches.cursors.open[cursor].rows) < 16
@@ -260,6 +275,17 @@ def test_a_sortable_tag_is_grouped_in_lower_case_unless_it_is_loaded(client):
     assert client("FT.AGGREGATE i * LOAD 1 @c GROUPBY 1 @c") == [2, [b"c", b"Rome"], [b"c", b"ROME"]]
     with mock.patch.object(Shards, "level", SEARCH_SNAPSHOTS - 1):  # as the shards of older nodes do
         assert client("FT.AGGREGATE i * GROUPBY 1 @c")[0] == 2
+
+
+@pytest.mark.parametrize("kind", ["TAG", "TEXT"])
+def test_json_is_sorted_in_lower_case_while_older_nodes_do_so(call, kind):
+    call(f"FT.CREATE i ON JSON SCHEMA $.c AS c {kind} SORTABLE $.c AS raw {kind} SORTABLE UNF", "JSON.SET 0 $ {}")
+    call(*[("JSON.SET", n, "$", f'{{"c":"{text}"}}') for n, text in enumerate(("b", "C", "B", "a", "C"), 1)])
+    assert call.ids("*", "SORTBY", "c", index="i") == "325410"
+    with mock.patch.object(Shards, "level", SEARCH_SNAPSHOTS - 1):
+        assert call.ids("*", "SORTBY", "c", index="i") == "413250"
+        assert call.ids("*", "SORTBY", "c", "DESC", "LIMIT", 0, 2, index="i") == "25"
+        assert call.ids("*", "SORTBY", "raw", index="i") == "325410"
 
 
 def test_a_transaction_leaves_the_sealing_of_a_large_draft_to_the_background(client):
