@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 MAX_STALE_KEYS = 10_000
 """Beyond this backlog, or while a search waits, a tick indexes more keys than it wrote, which slows the writers."""
+AWAITED_MS = 2000
+"""A waiting search asks again much sooner. After this long, it has ended or has used the leader's index instead."""
 
 
 class Indexer:
@@ -85,6 +87,7 @@ class Indexer:
         keyspace, behind = self._shard.keyspace, []
         for index in active_indexes(keyspace):
             index.lacks_memory = not index.is_built and index.size > 0 and self._lacks_memory()
+            index.is_awaited &= self._shard.applied.time_ms < index.time_ms + AWAITED_MS
             behind += [index] if index.has_work else []
         return sorted(
             behind, key=lambda each: (not each.is_built, not each.is_awaited, not each.is_behind, len(each.stale))

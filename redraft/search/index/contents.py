@@ -85,7 +85,7 @@ class Index:
         self.lacks_memory = False
         """Whether building it is suspended."""
         self.is_awaited = False
-        """Whether the last search found it too far behind."""
+        """Whether the last search found it too far behind, and may still be waiting."""
         self.time_ms = 0
         """Hashes are indexed without the fields that have expired by this time, which is that of the last search."""
         self.reindexed = 0

@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 from redraft.levels import JSON_AND_SEARCH
-from redraft.node.replica.indexer import Indexer
+from redraft.node.replica.indexer import AWAITED_MS, Indexer
 from redraft.node.searches import cursors
 from redraft.node.transactions.commit.speculation import Speculation
 from redraft.search.execution import locked
@@ -97,6 +97,21 @@ def test_a_search_waits_for_the_whole_index_without_locks(call, monkeypatch):
             shard_ctx.indexer.schedule()
     call.fleet.pass_time(400)
     assert call.replies() == [[5]]
+
+
+def test_a_search_that_has_used_the_leader_s_index_stops_slowing_the_follower(monkeypatch):
+    monkeypatch.setattr(locked, "INLINE_KEYS", 0)
+    follower = (call := Caller(search_fleet("one shard"))).client.world.node.shards[0]
+    with mock.patch.object(follower.indexer, "_behind", return_value=[]):
+        call(*CATALOG[1:], CATALOG[0])
+        call.fleet.pass_time(400)
+        assert call(COUNT) == [4]
+    [index] = follower.shard.keyspace.indexes.contents.values()
+    assert index.is_awaited
+    follower.indexer.schedule()
+    call.fleet.pass_time(AWAITED_MS + 100)
+    call("HSET item:6 price 1", "HGET item:6 price")
+    assert not index.is_awaited
 
 
 def test_a_search_holds_up_only_writes_to_its_prefixes(call):
