@@ -112,7 +112,7 @@ def _groups_from(stream: Stream, cursor: Cursor) -> tuple[Stream, Cursor | None]
     """A portion of a stream's groups. A group's consumers are not divided, nor are the producers, which come last."""
     part, room = stream.without_nodes(GroupTable()), PORTION_MEMBERS
     part.producers = None if stream.producers is None else stream.producers.portion(0, 0)
-    for name in sorted([each for each in stream.groups if each >= (cursor.group or b"")]):
+    for name in stream.groups.names_from(cursor.group or b""):
         group, min_id = stream.groups[name], int(cursor.min_id) if name == cursor.group else 0
         if room <= 0:
             return part, Cursor(stream.size, name)

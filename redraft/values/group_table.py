@@ -68,6 +68,16 @@ class GroupTable(MutableMapping[bytes, Group]):
     def items(self) -> ItemsView[bytes, Group]:
         return self._groups.items()
 
+    def names_from(self, first: bytes) -> Iterable[bytes]:
+        """The names at or above one, in order. Any change invalidates the result."""
+        return sorted(filter(first.__le__, self._groups))
+
+    def last_name(self) -> bytes:
+        """The newest name of a plain table, in constant time: an iterator would pass all deleted names each time."""
+        name, group = self._groups.popitem()
+        self._groups[name] = group
+        return name
+
     def __setitem__(self, name: bytes, group: Group) -> None:
         self._uncount(name)
         self._groups[name] = group

@@ -307,15 +307,15 @@ class Stream:
         return restore
 
     def release(self, count: int) -> int:
-        """Free about `count` entries of a discarded stream and return the number freed."""
+        """Free about `count` entries or empty groups of a discarded stream and return the number freed."""
         freed = 0
         while self.nodes and freed < count:
             gone = len(self.nodes.pop().ids)
             self.size -= gone
             freed += gone
         while self.groups and freed < count:
-            group = self.groups.changing(name := next(iter(self.groups)))
-            freed += group.release(count - freed)
+            group = self.groups.changing(name := self.groups.last_name())
+            freed += group.release(count - freed) or 1
             if not len(group):
                 del self.groups[name]
         return freed + (self.producers.release(count - freed) if self.producers else 0)

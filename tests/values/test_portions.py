@@ -67,3 +67,13 @@ def test_chunks_reassemble_into_the_original(name: str, step: int) -> None:
     joined.check()
     assert codec.encode(joined, None) == codec.encode(value, None)
     assert joined.encoding() == value.encoding()
+
+
+def test_a_stream_s_groups_are_freed_in_bounded_steps_without_iterating(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A new iterator of a dict passes all deleted entries, so one for each group would take quadratic time."""
+    value = Stream()
+    for name in MEMBERS:
+        value.groups[name] = Group(0, None)
+    monkeypatch.setattr(type(value.groups), "__iter__", None)
+    while before := len(value.groups):
+        assert value.release(100) == before - len(value.groups) == 100

@@ -128,6 +128,11 @@ class PagedGroupTable(GroupTable):
         own = filter(self._groups.is_assigned, self._own or ()) if isinstance(self._groups, Overlay) else ()
         return {name: self[name] for name in (*self._rows.held, *own) if name in self}
 
+    def names_from(self, first: bytes) -> Iterable[bytes]:
+        if self._original is not None:
+            return super().names_from(first)
+        return (row.name for row in self.rows.items_from(first))
+
     def changing(self, name: bytes) -> Group:
         group = self._groups[name] = super().changing(name)
         return group

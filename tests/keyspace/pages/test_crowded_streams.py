@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from redraft.commands import staged_values
 from redraft.commands.dump_contents import content_of
 from redraft.commands.dump_pieces import pieces_of
 from redraft.commands.slot_patches import patches_of
@@ -320,3 +321,12 @@ def test_a_reply_with_too_many_consumers_is_refused(line: str, monkeypatch: pyte
         monkeypatch.setattr(shell.context, "writes", False)
     assert not isinstance(small.run(line), str)
     assert large.run(line) == TOO_LARGE
+
+
+def test_a_portion_of_the_groups_reads_only_its_own_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(staged_values, "PORTION_MEMBERS", 3)
+    (shell := filled("groups", SIZES[-1])).restart()
+    stream, read_bytes = shell.stored(b"k"), shell.image.read_bytes
+    portion, cursor = staged_values._groups_from(stream, staged_values.Cursor(group=b"g5"))
+    assert ([*portion.groups], cursor.group) == ([b"g5", b"g50", b"g500"], b"g5000")
+    assert shell.image.read_bytes - read_bytes < 10 * PAGE_BYTES
