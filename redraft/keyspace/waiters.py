@@ -111,6 +111,7 @@ def _lanes_of(place: _Place) -> dict[bytes, tuple[Lane, _Place]]:
 
 
 def _consumer_lane(waiter: Waiter) -> Lane:
+    """It must know every option of `commands.stream_arguments.parse_read_options`, which is in a higher layer."""
     argv, type_name, is_placeholder = waiter.argv, waiter.type_name, bool(waiter.node)
     if type_name != b"stream":
         return Lane(type_name, is_placeholder)

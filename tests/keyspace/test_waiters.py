@@ -5,8 +5,9 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from redraft.commands.stream_arguments import parse_read_options
 from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.waiters import Waiter, Waiters
+from redraft.keyspace.waiters import Lane, Waiter, Waiters
 from support.observer import Observer
 from support.tries import tries
 
@@ -146,3 +147,23 @@ def test_a_waiter_that_stays_ends_only_its_own_lane() -> None:
         if each.token in (1, 3):
             waiters.remove(each.token)
     assert visited == [0, 1, 3, 4]
+
+
+_NAMES = st.sampled_from([b"g", b"STREAMS", b"noack", b"claim", b"group"])
+_READ_OPTIONS = st.one_of(
+    st.tuples(st.sampled_from([b"GROUP", b"group"]), _NAMES, _NAMES),
+    st.tuples(st.sampled_from([b"COUNT", b"BLOCK", b"CLAIM", b"claim"]), st.sampled_from([b"0", b"7", b"50"])),
+    st.just((b"NoAck",)),
+)
+
+
+@given(
+    options=st.lists(_READ_OPTIONS, max_size=5).flatmap(lambda each: st.permutations([(b"GROUP", b"g", b"c"), *each]))
+)
+@settings(max_examples=tries(200), deadline=None, print_blob=True)
+def test_a_lane_has_the_options_that_xreadgroup_parses(options: list[tuple[bytes, ...]]) -> None:
+    """The keyspace is below the commands, so it has a parser of its own."""
+    argv = [b"XREADGROUP", *(word for each in options for word in each), b"STREAMS", b"k", b">"]
+    parsed = parse_read_options(None, argv, in_group=True)
+    (waiters := Waiters()).add(Waiter(1, 0, parsed.keys, argv, b"stream", 0, needs_key=True))
+    assert [*waiters.by_key[0, b"k"]] == [Lane(b"stream", False, parsed.group, parsed.claim_ms)]
