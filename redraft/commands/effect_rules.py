@@ -20,9 +20,8 @@ from redraft.commands.hash_arguments import MAX_DEADLINE_MS, parse_access, parse
 from redraft.commands.postponed_deadlines import IMPORTED
 from redraft.keyspace.bulk import estimated_bytes
 from redraft.keyspace.replication import Needs
-from redraft.values.expiring_hash import ExpiringHash
 from redraft.values.hash import Hash
-from redraft.values.hash_view import HashView
+from redraft.values.hash_view import visible
 
 Rewrite = Callable[[Context, list[bytes], Reply], None]
 """Records a call that has succeeded. If the command has keys, it is called only after a change of the database."""
@@ -157,8 +156,7 @@ def _field_deadlines(context: Context, key: bytes, fields: list[bytes], *, persi
     if not isinstance(held := context.db.peek(key), Hash):
         context.add_effect(b"DEL", key)
         return
-    has_ttls = isinstance(held, ExpiringHash)
-    deadlines = HashView(held, 0).deadlines(fields) if has_ttls else dict.fromkeys(held.common(fields))  # type: ignore[arg-type]
+    deadlines = visible(held, 0).deadlines(fields)
     if gone := [field for field in fields if field not in deadlines]:
         context.add_effect(b"HDEL", key, *gone)
     by_deadline: dict[int | None, list[bytes]] = {}

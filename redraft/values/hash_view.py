@@ -50,13 +50,8 @@ class HashView:
         times = self.value.ttls.times_at(positions)
         return [at for at, time_ms in zip(positions, times, strict=True) if not NO_DEADLINE < time_ms <= self.now_ms]
 
-    def deadline(self, field: bytes) -> int | None:
-        """A field's deadline in Unix ms, or None if it has none or is missing."""
-        deadline_ms = self.value.deadline(field)
-        return deadline_ms if deadline_ms is not None and deadline_ms > self.now_ms else None
-
     def deadlines(self, fields: list[bytes]) -> dict[bytes, int | None]:
-        """The `deadline` of each of `fields` that exists."""
+        """The deadline in Unix ms, or None, of each of `fields` that exists."""
         held = dict(zip(self.value.positions_of(fields), fields, strict=True))
         held.pop(-1, None)
         times = zip(held.values(), self.value.ttls.times_at(list(held)), strict=True)

@@ -116,7 +116,8 @@ class Run:
             assert not model
             return
         assert index.next_ms(key, context.now_ms) == next_ms
-        assert {field: (value.get(field), value.deadline(field)) for field in value.common(self.fields)} == model
+        deadlines = value.deadlines(self.fields)
+        assert {field: (value.get(field), deadlines[field]) for field in value.common(self.fields)} == model
         pairs = sorted((field, content) for field, (content, _) in model.items())
         assert sorted(zip(value.members, value.values, strict=True)) == pairs
         assert sorted(value.pairs_at(range(len(value)))) == pairs

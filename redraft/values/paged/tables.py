@@ -25,14 +25,14 @@ from redraft.values.pages.tree import Tree
 LENGTH_BYTES, SERIAL_BYTES = 4, 8
 
 
-def sized(name: bytes) -> bytes:
+def _sized(name: bytes) -> bytes:
     """A name preceded by its length, so that none is a prefix of another."""
     return len(name).to_bytes(LENGTH_BYTES) + name
 
 
 def _row(place: bytes, key: bytes, value: int) -> bytes:
     """`place` is the table and the serial number."""
-    return place + sized(key) + value.to_bytes(value.bit_length() // 8 + 1, signed=True)
+    return place + _sized(key) + value.to_bytes(value.bit_length() // 8 + 1, signed=True)
 
 
 def _item_of(row: bytes, prefix_bytes: int) -> tuple[bytes, int]:
@@ -60,10 +60,10 @@ class Tables:
         index: list[bytes] = []
         rows: list[bytes] = []
         for name, table in tables:
-            prefix = sized(name)
+            prefix = _sized(name)
             for key, value in table.items():
                 serial = len(rows).to_bytes(SERIAL_BYTES)
-                index.append(prefix + sized(key) + serial)
+                index.append(prefix + _sized(key) + serial)
                 rows.append(_row(prefix + serial, key, value))
         paged = cls(SortedTree(store, SORTED_STRINGS), SortedTree(store, SORTED_STRINGS), len(rows))
         paged.index.extend(sorted(index))
@@ -96,7 +96,7 @@ class Table(MutableMapping[bytes, int]):
     __slots__ = ("_length", "_prefix", "_tables")
 
     def __init__(self, tables: Tables, name: bytes, length: int) -> None:
-        self._tables, self._prefix, self._length = tables, sized(name), length
+        self._tables, self._prefix, self._length = tables, _sized(name), length
 
     def __len__(self) -> int:
         return self._length
@@ -150,7 +150,7 @@ class Table(MutableMapping[bytes, int]):
 
     def maybe_serial(self, key: bytes) -> bytes | None:
         """The serial number of a key, if it exists."""
-        start = self._prefix + sized(key)
+        start = self._prefix + _sized(key)
         found = self._tables.index.maybe_first_from(start) if self._length else None
         return found[len(start) :] if found is not None and found.startswith(start) else None
 
@@ -172,7 +172,7 @@ class Table(MutableMapping[bytes, int]):
             return
         tables.last_serial += 1
         serial = tables.last_serial.to_bytes(SERIAL_BYTES)
-        tables.index.add(prefix + sized(key) + serial)
+        tables.index.add(prefix + _sized(key) + serial)
         tables.rows.add(_row(prefix + serial, key, value))
         self._length += 1
 
@@ -180,6 +180,6 @@ class Table(MutableMapping[bytes, int]):
         if (serial := self.maybe_serial(key)) is None:
             raise KeyError(key)
         tables = self._tables
-        tables.index.remove(self._prefix + sized(key) + serial)
+        tables.index.remove(self._prefix + _sized(key) + serial)
         tables.rows.pop(tables.rows.rank(self._prefix + serial))
         self._length -= 1
