@@ -99,11 +99,8 @@ def run(words: list[str]) -> int:
                 parser.error("standard input has no value")  # a missing secret must not clear the password
             options.changes.append(value)
     tls = tls_of(parser, options)
-    if options.verb == "unset":
-        with connect_members(Connector(options.node_address, credentials_of(options), tls), tls) as members:
-            return _unset(members, options)
     with connect_members(Connector(options.node_address, credentials_of(options), tls), tls) as members:
-        return _get(members, options) if options.verb == "get" else _set(members, options)
+        return {"get": _get, "set": _set, "unset": _unset}[options.verb](members, options)
 
 
 def _read(members: list[Member], patterns: list[str]) -> dict[int, dict[str, str]]:

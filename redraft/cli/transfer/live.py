@@ -260,7 +260,7 @@ class LiveImport:
                     return self._cut_over(state, pause)
                 state.deadlines.restore(self._connector, applier.databases, replay.tick)
                 replay.run_until(lambda: self._is_stop_requested)
-                replay.run_to(self._source.offset(self._link))
+                replay.run_to(self._source.offset(self._link, self._notify))
         except UserError as error:
             with suppress(UserError):  # the first error is the one to report
                 state.deadlines.restore(self._connector, applier.databases)
@@ -291,7 +291,7 @@ class LiveImport:
             fields_expired and watch.earliest_ms < FAR_MS
         )
         if watch.has_unknown_expiries or fields_expired:
-            state.replay.run_to(self._source.offset(self._link))
+            state.replay.run_to(self._source.offset(self._link, self._notify))
             watch.has_unknown_expiries = watch.fields.has_unknown_expiries = False
 
     def _catch_up(self, state: _Replication) -> None:
@@ -380,7 +380,7 @@ class LiveImport:
 
     def _source_sizes(self) -> dict[int, int]:
         """The number of keys in each database of the source, in all of its shards if it is a redraft cluster."""
-        if "redraft_version" not in self._source.info("server"):
+        if not self._source.is_redraft():
             return {number: count.keys for number, count in self._source.key_counts().items()}
         with self._source.connect() as node:
             return database_sizes(node)

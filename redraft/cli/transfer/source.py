@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from typing import NamedTuple
 
 from redraft.cli.common.client import Credentials, NodeClient, RefusedError, Tls
-from redraft.cli.transfer.replica_link import ReplicaLink
+from redraft.cli.transfer.replica_link import RETRY_DELAY_SECONDS, ReplicaLink
 from redraft.common.addresses import REDACTED
 from redraft.errors import EXIT_REFUSED, UserError
+
+DRAIN_SECONDS = 600.0
+"""How long the link may take to receive the writes that a redraft source has accepted so far."""
 
 
 class KeyCount(NamedTuple):
@@ -87,10 +91,11 @@ class Source:
         """Whether it is a redraft node."""
         return "redraft_version" in self.info("server")
 
-    def offset(self, link: ReplicaLink) -> int:
+    def offset(self, link: ReplicaLink, notify: Callable[[str], None]) -> int:
         """An offset in a link's stream that follows all writes so far."""
         if not self.is_redraft():
             return int(self.info("replication")["master_repl_offset"])
+        deadline = time.monotonic() + DRAIN_SECONDS
         while link.error is None:
             with self.connect() as node:
                 try:
@@ -98,4 +103,9 @@ class Source:
                 except RefusedError as error:
                     if "TRYAGAIN" not in str(error):
                         raise
+                    if time.monotonic() > deadline:
+                        problem = f"the source has not delivered its writes in {DRAIN_SECONDS:.0f} s: {error}"
+                        raise UserError(f"{problem}; check its log", exit_code=EXIT_REFUSED) from error
+                    notify(f"waiting for the source's last writes: {error}")
+            time.sleep(RETRY_DELAY_SECONDS)
         raise link.error
