@@ -73,3 +73,14 @@ def test_create_works_with_mutual_tls(tmp_path: Path) -> None:
     finally:
         for server in servers:
             server.kill()
+
+
+def test_one_shard_reports_the_replicas_that_its_nodes_are_configured_with(tmp_path: Path) -> None:
+    ports = [free_port() for _ in range(3)]
+    options = ("--await-cluster", "--cluster-secret", "s", "--recommended", "yes", "--replicas", "2")
+    servers = [Server(tmp_path / f"n{port}", "--port", str(port), *options) for port in ports]
+    try:
+        assert redraft_json("cluster", "create", *(f"127.0.0.1:{port}" for port in ports))["replicas"] == 2
+    finally:
+        for server in servers:
+            server.kill()

@@ -38,6 +38,8 @@ from redraft.ids import MAX_SHARDS
 
 DEFAULT_REPLICAS = 3
 BOOTSTRAP_SECONDS = 60.0
+DEFAULT_REPLICAS_SECONDS = 5.0
+"""How long to wait for a new cluster to adopt its nodes' `replicas`. Until then it reports `all`, as it may later."""
 STARTING_SECONDS = 30.0
 """How long to wait for a node to listen, since scripts run this command right after starting the nodes. Six nodes on
 two busy cores can take more than ten seconds."""
@@ -153,16 +155,27 @@ def _replicas_of_one_shard(node: NodeClient, requested: int | None, nodes: int) 
         is_recommended = node("CONFIG", "GET", "recommended")[1:] == [b"yes"]
     except RefusedError:  # CONFIG is renamed or not permitted
         is_recommended = False
+    if not is_recommended:
+        return nodes
+    if requested:
+        _set_replicas(node, requested)
+        return min(nodes, requested)
+    deadline = time.monotonic() + DEFAULT_REPLICAS_SECONDS
+    while (shown := node("CONFIG", "GET", "replicas")[1]) == b"all" and time.monotonic() < deadline:
+        time.sleep(0.2)
+    return nodes if shown == b"all" else min(nodes, int(shown))
+
+
+def _set_replicas(node: NodeClient, replicas: int) -> None:
     deadline = time.monotonic() + BOOTSTRAP_SECONDS
-    while is_recommended and requested:
+    while True:
         try:
-            node("REDRAFT", "CONFIGURE", "replicas", str(requested))
-            break
+            node("REDRAFT", "CONFIGURE", "replicas", str(replicas))
+            return
         except RefusedError as error:  # a new cluster raises its feature level shortly after its first election
             if not LEVEL_TOO_LOW.matches(error) or time.monotonic() > deadline:
                 raise
         time.sleep(0.2)
-    return min(nodes, requested or DEFAULT_REPLICAS) if is_recommended else nodes
 
 
 def _refuse_shared_port(node: NodeClient, address: str) -> None:

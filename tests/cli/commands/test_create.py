@@ -6,14 +6,25 @@ import json
 import shlex
 import socket
 import ssl
+from itertools import chain, repeat
 from unittest.mock import MagicMock, Mock
 
 import pytest
 
 from redraft.cli.commands import create
-from redraft.cli.common.client import Tls
+from redraft.cli.common.client import RefusedError, Tls
 from redraft.cli.common.health_check import DEGRADED, HEALTHY, NO_LEADER
+from redraft.error_codes import LEVEL_TOO_LOW
 from redraft.errors import EXIT_UNREACHABLE, UserError
+
+RECOMMENDED = [b"recommended", b"yes"]
+
+
+@pytest.fixture
+def waited(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    seconds: list[float] = []
+    monkeypatch.setattr(create, "time", Mock(sleep=seconds.append, monotonic=lambda: sum(seconds)))
+    return seconds
 
 
 @pytest.mark.parametrize(
@@ -34,9 +45,7 @@ def test_an_invalid_node_list_is_rejected(addresses: tuple[str, ...], message: s
     assert raised.value.exit_code == 2
 
 
-def test_a_starting_node_is_awaited_until_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    waited: list[float] = []
-    monkeypatch.setattr(create, "time", Mock(sleep=waited.append, monotonic=lambda: sum(waited)))
+def test_a_starting_node_is_awaited_until_a_timeout(waited: list[float], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(create, "_wait_for_leaders", Mock())
     refused, node = UserError("no node answers at a:1", exit_code=EXIT_UNREACHABLE), Mock(password="")
     monkeypatch.setattr(create, "connect_any", Mock(side_effect=[refused, refused, node]))
@@ -60,11 +69,9 @@ def test_a_starting_node_is_awaited_until_a_timeout(monkeypatch: pytest.MonkeyPa
     ],
 )
 def test_only_a_node_that_is_not_up_yet_is_retried(
-    step: str, outcome: OSError | bytes, is_waited_for: bool, monkeypatch: pytest.MonkeyPatch
+    step: str, outcome: OSError | bytes, is_waited_for: bool, waited: list[float], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A proxy in front of a starting node accepts the connection and closes it."""
-    waited: list[float] = []
-    monkeypatch.setattr(create, "time", Mock(sleep=waited.append, monotonic=lambda: sum(waited)))
     connect, context = Mock(), Mock()
     steps = {"connect": connect, "handshake": context.wrap_socket, "receive": context.wrap_socket.return_value.recv}
     steps[step].side_effect = outcome if isinstance(outcome, OSError) else lambda _: outcome
@@ -86,10 +93,10 @@ def test_json_reports_the_actual_replica_count(
 
 
 @pytest.mark.parametrize("final", [HEALTHY, DEGRADED])
-def test_creation_waits_until_the_health_check_finds_all_leaders(final: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_creation_waits_until_the_health_check_finds_all_leaders(
+    final: str, waited: list[float], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """REDRAFT SHARDS omits the metadata group, whose leader the health check also requires."""
-    waited: list[float] = []
-    monkeypatch.setattr(create, "time", Mock(sleep=waited.append, monotonic=lambda: sum(waited)))
     connection = MagicMock()
     connection.__enter__.return_value = Mock(return_value=[[b"leader-id", 1]])
     monkeypatch.setattr(create, "connect_any", Mock())
@@ -110,8 +117,19 @@ def test_the_hint_repeats_the_access_options_except_the_password(
     assert capsys.readouterr().out.endswith(f"; try: redraft shards -a 127.0.0.1:1{flags}\n")
 
 
-@pytest.mark.parametrize(("requested", "placed"), [(None, 3), (5, 5)])
-def test_one_shard_with_the_recommended_settings_gets_the_requested_replicas(requested, placed):
-    node = Mock(return_value=[b"recommended", b"yes"])
-    assert create._replicas_of_one_shard(node, requested, 5) == placed
-    assert (node.call_args.args == ("REDRAFT", "CONFIGURE", "replicas", "5")) == bool(requested)
+@pytest.mark.usefixtures("waited")
+@pytest.mark.parametrize(("own", "placed"), [(b"3", 3), (b"4", 4), (b"7", 5), (b"all", 5)])
+def test_one_shard_with_the_recommended_settings_reports_the_replicas_of_its_nodes(own: bytes, placed: int) -> None:
+    node = Mock(side_effect=chain([RECOMMENDED, [b"replicas", b"all"]], repeat([b"replicas", own])))
+    assert create._replicas_of_one_shard(node, None, 5) == placed
+
+
+def test_the_requested_replicas_are_set_once_the_feature_level_allows(waited: list[float]) -> None:
+    too_early = RefusedError("ERR " + LEVEL_TOO_LOW.message(command="redraft|configure", level=2, current=1))
+    node = Mock(side_effect=[RECOMMENDED, too_early, too_early, b"OK"])
+    assert (create._replicas_of_one_shard(node, 5, 5), len(waited)) == (5, 2)
+    node.assert_called_with("REDRAFT", "CONFIGURE", "replicas", "5")
+    with pytest.raises(RefusedError, match="NOPERM"):
+        create._replicas_of_one_shard(Mock(side_effect=[RECOMMENDED, RefusedError("NOPERM")]), 5, 5)
+    with pytest.raises(RefusedError, match="needs feature level"):
+        create._replicas_of_one_shard(Mock(side_effect=chain([RECOMMENDED], repeat(too_early))), 5, 5)
