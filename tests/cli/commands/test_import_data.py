@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import io
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from redraft.cli.common.client import NodeClient
+from redraft.cli.common.progress import ProgressLine
+from redraft.cli.transfer import file_import, loader
 from redraft.cli.transfer.change_applier import ChangeApplier
 from redraft.errors import UserError
 from redraft.rdb import file_writer
@@ -54,6 +57,25 @@ def test_no_key_expires_until_the_whole_aof_is_replayed(node: NodeClient, tmp_pa
         node("SELECT", database)
         found |= {name: node("PEXPIRETIME", name) for name in node("KEYS", "*")}
     assert found == {b"saved": -1, b"session": FUTURE_MS, b"later": FUTURE_MS, b"swapped": FUTURE_MS}
+
+
+def test_progress_stays_below_100_percent_until_the_import_is_done(
+    node: NodeClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """All input has been read long before the target has acknowledged it."""
+    out, shown = io.BytesIO(), list[str]()
+    file = file_writer.FileWriter(out.write)
+    for number in range(10):
+        file.add(file_writer.key(b"%d" % number, None, encode(StringContent(b"1"))))
+    file.end()
+    (path := tmp_path / "appendonly.aof").write_bytes(out.getvalue() + 2 * pack((b"INCR", b"0")))
+    monkeypatch.setattr(ProgressLine, "show", lambda _, text: shown.append(text))
+    monkeypatch.setattr(loader, "SHOW_SECONDS", 0)
+    monkeypatch.setattr(file_import, "PROGRESS_CHANGES", 1)
+    redraft_json("import", path, "-a", node.address)
+    for phase in ("keys/s", "executing"):
+        assert max(int(re.findall(r"(\d+) %", each)[0]) for each in shown if phase in each) == 99
+    assert not any("100 %" in each for each in shown)
 
 
 def test_an_aborted_import_warns_that_its_keys_do_not_expire(

@@ -10,7 +10,9 @@ from unittest import mock
 import msgspec
 import pytest
 
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.levels import SEARCH_SNAPSHOTS
+from redraft.search.documents import Source
 from redraft.search.index.contents import Index
 from redraft.server.store.image_state import EMPTY_LEDGER, digest_of
 from redraft.shard.shard import FlushPoint
@@ -200,6 +202,14 @@ def test_a_score_field_scales_each_score(call, write):
         assert [float(each) / float(reply[2]) for each in reply[2::2]] == [1, 0.5, 0.5, 0.25]
     assert call("FT.AGGREGATE i * ADDSCORES LIMIT 0 1")[1] == [b"__score", b"1"]
     assert call("FT.AGGREGATE i * LOAD 1 @__key LIMIT 0 1")[1] == [b"__key", b"s:0"]
+
+
+def test_a_document_whose_score_field_is_lost_counts_as_a_failure(ask):
+    """The field may be on another page of a hash than those of the schema."""
+    ask("FT.CREATE i SCORE_FIELD s SCHEMA t TAG", "HSET a t x s 1", "FT.SEARCH i *")
+    with mock.patch.object(Source, "score", side_effect=ColdReadError(b"b", is_lost=True)):
+        assert ask("HSET b t x s 1", "FT.SEARCH i * NOCONTENT") == [1, b"a"]
+    assert int(ask("HELLO 3", "FT.INFO i")[b"hash_indexing_failures"]) == 1
 
 
 def test_tag_values_are_those_of_the_current_documents(call):
