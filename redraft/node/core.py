@@ -64,7 +64,7 @@ class NetworkComponents:
         jobs: Jobs,
         new_clock_offsets: Callable[..., ClockOffsets],
     ) -> None:
-        self.liveness = Liveness(node.settings, node.clock, peers, {node.config.group: node.config.raft})
+        self.liveness = Liveness(node.settings, node.clock, peers, node.rafts)
         self.queries = PeerQueries(node, peers, registry.timers)
         self.peer_sync = PeerSync(peers, self.queries)
         self.bootstrap = Bootstrap()

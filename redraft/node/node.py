@@ -247,8 +247,8 @@ class Node(TickLoop):
         self.ticking[shard_ctx] = None
         self.placement.leader_balancer.add_shard(shard_ctx)
         self.rafts[shard_ctx.shard.group] = shard_ctx.shard.raft
+        self.network.liveness.on_leader_changed(shard_ctx.shard.group)
         shard_ctx.leadership.won.subscribe(self.placement.reconciler.schedule)
-        self.timing.timeouts.add(shard_ctx.shard.raft)
         self.placement.leader_transfers.add_shard(shard_ctx)
         self.transactions.add_shard(shard_ctx)
         shard_ctx.watches.sub_watches_ended.subscribe(partial(close_sub_watchers, self.registry))

@@ -14,7 +14,7 @@ from msgspec import structs
 
 from redraft.config.settings import Settings
 from redraft.ids import NodeId
-from redraft.node.base.state import ShardState
+from redraft.node.base.state import NodeState, ShardState
 from redraft.raft.config import RaftConfig
 from redraft.raft.leader import Leader
 from redraft.raft.member import RaftNode
@@ -40,23 +40,18 @@ def raft_config(settings: Settings, node: NodeId, shards: int = 1) -> RaftConfig
 class RaftTiming:
     """Keeps the timing of a node's Raft groups in sync with its settings."""
 
-    def __init__(self, settings: Settings, config: RaftNode) -> None:
-        self._settings = settings
-        self._config = config
-        self._shards: list[RaftNode] = []
+    def __init__(self, node: NodeState[ShardState]) -> None:
+        self._node = node
         self._logged_differences: dict[NodeId, tuple[int, int, int, int]] = {}
         """The last mismatch logged for each peer: both promise lengths and both drift limits."""
         for option in ("election-timeout", "heartbeat-interval", "max-clock-drift", "max-uncommitted-bytes"):
-            settings.on_change(option, self.refresh)
-
-    def add(self, shard: RaftNode) -> None:
-        """Register a shard. The next `refresh` gives it a share of the limit on uncommitted bytes."""
-        self._shards.append(shard)
+            node.settings.on_change(option, self.refresh)
 
     def refresh(self) -> None:
         """Apply the current settings to all groups."""
-        new = raft_config(self._settings, self._config.id, len(self._shards))
-        for raft in (self._config, *self._shards):
+        node = self._node
+        new = raft_config(node.settings, node.id, len(node.shards))
+        for raft in node.rafts.values():
             raft.reconfigure(
                 structs.replace(
                     raft.config, election_ticks=new.election_ticks, tick_ms=new.tick_ms, drift_ms=new.drift_ms,
@@ -64,10 +59,10 @@ class RaftTiming:
                 )
             )  # fmt: skip
 
-    def tick(self, awake: Sequence[ShardState]) -> None:
+    def tick(self, shards: Sequence[ShardState]) -> None:
         """Warn once about each timing mismatch with a follower."""
         compared: set[NodeId] = set()
-        for shard_ctx in awake:
+        for shard_ctx in shards:
             raft = shard_ctx.shard.raft
             # Shards may have different followers. Those of a quiesced shard do not reply, so their reports are stale.
             if raft.leader is not None and not raft.is_quiesced and not compared.issuperset(raft.leader.followers):

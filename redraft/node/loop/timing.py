@@ -21,7 +21,7 @@ class TimingComponents:
     def __init__(self, node: NodeServices[ShardContext], raft_tick: Callable[[], None]) -> None:
         self._node = node
         self._network = node.network
-        self.timeouts = RaftTiming(node.settings, node.config.raft)
+        self.timeouts = RaftTiming(node)
         self.quiescence = Quiescence(node)
         self.heartbeats = self.quiescence.heartbeats
         self.ticker = RaftTicker(node, raft_tick, self.quiescence, self._skip_ticks)

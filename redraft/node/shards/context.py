@@ -144,7 +144,6 @@ class ShardContext(ShardDispatch):
         node.storage.image_repairs.append(self.flusher.repair)
         node.storage.flushers.append(self.flusher)
         node.clients.limits.add_shard(self.shard)
-        node.network.liveness.add(self.shard.group, self.shard.raft)
         node.stats.recorder.configure_shard(self)
         node.memory.evictors.append(self.evictor)
         node.feeds.events.source.attach(self)

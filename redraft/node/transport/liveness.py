@@ -53,7 +53,8 @@ class PeerLiveness:
         self.receiving_ns = 0
         """When the peer last reported that it is receiving a large frame from this node."""
         self.frame_began_ns = 0
-        """Since when every read from the peer has ended mid-frame; 0 if the last one did not."""
+        """Since when every read from the peer has ended mid-frame; 0 if the last one did not. It advances by the
+        heartbeat intervals that have counted as a keepalive."""
         self.stall, self.stall_ns = "", 0
         """The cause of a stall beyond `node-stall-timeout` in its last keepalive, and when that arrived."""
 
@@ -62,11 +63,11 @@ class Liveness:
     """Tracks the keepalives of peers and maintains this node's shared status."""
 
     def __init__(self, settings: Settings, clock: Clock, peers: Outbox, rafts: Mapping[GroupId, RaftNode]) -> None:
-        """`rafts` maps each group to its local Raft member."""
+        """`rafts` is `NodeState.rafts`. The groups that it gains later must be reported to `on_leader_changed`."""
         self._settings = settings
         self._clock = clock
         self._peers = peers
-        self._rafts = dict(rafts)
+        self._rafts = rafts
         self._unreported = set(rafts)
         """The groups whose changes are not reported to `on_leader_changed`."""
         self._changed = set(rafts)
@@ -93,13 +94,8 @@ class Liveness:
         self._apply_interval()
         self.on_progress()
 
-    def add(self, group: GroupId, raft: RaftNode) -> None:
-        """Register the local Raft member of a new group."""
-        self._rafts[group] = raft
-        self._changed.add(group)
-
     def on_leader_changed(self, group: GroupId) -> None:
-        """Publish a group's new term or leader once the tick has completed."""
+        """Publish a new group, or a group's new term or leader, once the tick has completed."""
         self._changed.add(group)
 
     def _apply_interval(self) -> None:
@@ -150,18 +146,21 @@ class Liveness:
         """Record that part of a frame has arrived from a peer.
 
         Heartbeats and their responses are queued behind that frame. But the bytes do not show whether the sender still
-        leads, or whom it follows. So they count as a keepalive only once the link has been mid-frame for a heartbeat
-        interval, and never in groups where the sender has lost state.
+        leads, or whom it follows. So they count as one keepalive for each heartbeat interval that the link has been
+        mid-frame, and never in groups where the sender has lost state.
         """
         if is_gateway(peer):
             return  # it is in no group, and gets no keepalives
         known, now_ns = self._state_of(peer), self._clock.monotonic_ns()
         known.rounds, known.frame_began_ns = 0, known.frame_began_ns or now_ns
         self._shared_status.on_partial_frame(peer, now_ns)
-        if now_ns - known.frame_began_ns < self._settings.heartbeat_interval * 1_000_000:
+        intervals, rest_ns = divmod(now_ns - known.frame_began_ns, self._settings.heartbeat_interval * 1_000_000)
+        if not intervals:
             return
+        known.frame_began_ns = now_ns - rest_ns
         for raft in self._rafts.values():
-            if (raft.leader_id == peer or raft.leader is not None) and peer not in raft.amnesiac_peers:
+            is_concerned = raft.leader_id == peer if raft.leader is None else peer in raft.leader.followers
+            if is_concerned and peer not in raft.amnesiac_peers:
                 raft.on_keepalive(peer, raft.term, raft.leader_id)
 
     def on_drained(self, peer: NodeId) -> None:

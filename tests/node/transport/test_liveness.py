@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NodeId, Term
@@ -79,6 +81,18 @@ def test_receiving_a_large_frame_proves_liveness_in_both_directions() -> None:
     assert node.network.liveness.shared_status.keepalive_for(ONE, now_ns).receiving
     assert not node.network.liveness.shared_status.keepalive_for(NodeId(3), now_ns).receiving
     assert not node.network.liveness.shared_status.keepalive_for(ONE, now_ns + 1000 * MS).receiving
+
+
+@pytest.mark.parametrize(("sender", "wake_ups"), [(2, 3), (4, 0)], ids=["member", "other node"])
+def test_the_reads_of_a_large_frame_wake_only_the_senders_groups_and_once_per_heartbeat(
+    sender: int, wake_ups: int
+) -> None:
+    world = leading()[1]
+    with mock.patch.object(world.node.shards[0].shard.raft, "on_input") as on_input:
+        for _ in range(4 * RAFT_TICK_MS):
+            world.node.network.liveness.on_bytes(NodeId(sender))
+            world.clock.ns += MS
+    assert on_input.call_count == wake_ups
 
 
 def test_a_follower_that_stalls_after_a_long_receive_is_considered_live() -> None:
