@@ -73,6 +73,8 @@ class Reconciler:
         self._peers = node.peers
         self._next_pass_at = 0
         """The tick of the next reconciliation pass."""
+        self._passed_at = 0
+        """The `raft_ticks` at the last one that examined the shards."""
         self._version = 0
         """The last metadata version seen."""
         self._reconciled_version = 0
@@ -148,8 +150,9 @@ class Reconciler:
             self._silent_since_ns.clear()  # these nodes may return before this one leads again
         if self._node.config.metadata.version:
             self._announce()
-            self._reconcile_groups()
-            self._drop_replicas()
+            active, self._passed_at = self._node.ticking_since(self._passed_at), self._node.raft_ticks
+            self._reconcile_groups(active)
+            self._drop_replicas(active)
 
     def unreachable(self) -> list[NodeId]:
         """Return the unreachable nodes."""
@@ -345,10 +348,10 @@ class Reconciler:
             if raft.leader is not None and peer != raft.id and peer not in raft.leader.followers:
                 self._peers.announce_leader(peer, shard_ctx.shard.group, raft.term)
 
-    def _drop_replicas(self) -> None:
+    def _drop_replicas(self, active: list[ShardContext]) -> None:
         """Drop the replicas that this node was removed from, and report them as dropped."""
         node, version = self._node, self._node.config.metadata.version
-        shards = [*node.ticking] if self._drop_checked_version == version else node.shards
+        shards = active if self._drop_checked_version == version else node.shards
         self._drop_checked_version = version
         for shard_ctx in shards:
             group = shard_ctx.shard.group
@@ -395,11 +398,11 @@ class Reconciler:
             shard_ctx.lifecycle.ignores_raft = True
             self._refresh_metadata(shard_ctx)
 
-    def _reconcile_groups(self) -> None:
+    def _reconcile_groups(self, active: list[ShardContext]) -> None:
         """Take the next membership step in each group that this node leads."""
         node = self._node
         table = node.config.metadata
-        shards = [*node.ticking] if self._reconciled_version == table.version else node.shards
+        shards = active if self._reconciled_version == table.version else node.shards
         self._reconciled_version = table.version
         self._leaving_since = {each: self._leaving_since.get(each, table.version) for each in table.leaving()}
         for shard_ctx in shards:

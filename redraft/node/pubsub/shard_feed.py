@@ -117,7 +117,7 @@ class ShardFeed:
 
     def tick(self) -> None:
         """Follow leader changes, which wake their shard."""
-        for state in self._node.ticking:
+        for state in self._node.ticking_since(self._node.raft_ticks):
             self._review(state)
 
     def _refresh(self, kinds: str) -> None:

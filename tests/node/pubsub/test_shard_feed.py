@@ -110,6 +110,23 @@ def test_a_lagging_replica_that_needs_a_snapshot_causes_no_gap(writes, caplog, m
     assert keys_of(listener) == sorted(keys)
 
 
+def test_a_replica_that_catches_up_and_parks_between_two_raft_ticks_becomes_the_source_again(monkeypatch):
+    monkeypatch.setattr(history, "MAX_BYTES", 2500)
+    fleet = sharded_fleet(auto_rebalance=False, election_timeout=3000)
+    fleet.quiesce_after(1000)
+    listen(fleet, 3)
+    feed, raft, writer = fleet[3].node.feeds.events, fleet[3].node.shards[1].shard.raft, fleet[2].connect()
+    with deaf(raft):
+        for number in range(14):
+            say(fleet, writer, f"SET {key_in(1, f'{number}-')} v")
+            fleet.pass_time(100)
+    assert not feed.is_local(1)
+    fleet.pass_time(10 * RAFT_TICK_MS, paused=(3,))
+    assert raft.is_parked
+    fleet.pass_time(RAFT_TICK_MS)
+    assert feed.is_local(1)
+
+
 def test_a_replica_that_halts_within_an_entry_repeats_none_of_its_events():
     fleet = sharded_fleet(auto_rebalance=False)
     listener, node = listen(fleet, 3), fleet[3].node
