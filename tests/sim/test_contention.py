@@ -169,7 +169,7 @@ def test_alternating_pools_do_not_starve_an_operation_that_must_run_alone():
 
     def enqueue_alone(operation):
         if any(argv[0] == b"MSET" for _, argv in operation.calls()):
-            operation.obstacles = operation
+            operation.runs_alone = True
         enqueue(operation)
 
     coordinator.enqueue = enqueue_alone

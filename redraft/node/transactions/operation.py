@@ -28,7 +28,9 @@ class Operation(ABC):
     submit: Callable[[Operation], None]
     """Queues another operation at the same coordinator."""
     ignores_pauses = False
-    """For a direct write that changes no data. It must not share a batch."""
+    """For a direct write that changes no data. It needs `runs_alone`."""
+    runs_alone = False
+    """Whether it shares no batch, whatever it waits for."""
 
     def __init__(self, session: Session) -> None:
         self.session = session
@@ -117,7 +119,9 @@ class Operation(ABC):
     @property
     def may_be_pooled(self) -> bool:
         """Whether it locks single keys, is not blocked, and has no special place in a lock queue."""
-        return self.obstacles is None and not (self.serves_waiter or self.feeds_waiter or self.keys.is_whole)
+        return self.obstacles is None and not (
+            self.runs_alone or self.serves_waiter or self.feeds_waiter or self.keys.is_whole
+        )
 
     @abstractmethod
     def plan(self, slot_map: SlotMap) -> None:

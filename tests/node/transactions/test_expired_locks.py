@@ -58,3 +58,18 @@ def test_retries_end_and_sooner_for_a_large_write(monkeypatch, pairs, attempts):
     assert str(client.replies()[-1]).endswith(TOO_SLOW)
     assert len(expired) == attempts
     assert run(fleet, f"EXISTS {FIRST}") == [0]
+
+
+def test_operations_whose_locks_have_expired_stay_apart_after_a_pause(monkeypatch):
+    fleet, expired = sharded_fleet(), expire_locks(monkeypatch, times=1)
+    coordinator = fleet[1].node.transactions.coordinator
+    run(fleet, "CLIENT PAUSE 3000 WRITE", node=2)
+    clients = [start(fleet, line) for line in (WRITE, f"MSET {A} 1 {B} 1")]
+    fleet.pass_time(1000)
+    assert len(expired[0].keys.writes) == 2
+    fleet.cut_between(1, 2)  # both start again
+    fleet.heal()
+    fleet.pass_time(1000)
+    assert [len(each.operations) for each in coordinator.attempts.values()] == [1, 1]
+    fleet.pass_time(2000)
+    assert [each.replies() for each in clients] == [[b"OK"]] * 2

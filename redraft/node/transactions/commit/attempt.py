@@ -80,7 +80,8 @@ def batches_of(operations: list[Operation], placement_of: Callable[[int], Placem
     for each in operations:
         used = frozenset(map(placements.__getitem__, shards[each]))
         replicas = frozenset([shard.replicas for shard in used if not (each.is_pooled and shard.is_redundant)])
-        by_kind.setdefault((each.kind, each.obstacles, replicas), {})[each] = each.is_pooled or (used, each.contended)
+        kind = each if each.runs_alone else (each.kind, each.obstacles, replicas)
+        by_kind.setdefault(kind, {})[each] = each.is_pooled or (used, each.contended)
     return [batch for needs in by_kind.values() for batch in _divide(needs)]
 
 
@@ -279,7 +280,7 @@ class Attempt:
             operation.retries += 1
             operation.expired_attempts += self._has_expired and is_costly
             if self._has_expired and self.locks_keys:
-                operation.obstacles = operation  # retry alone, so as not to fail with another client's slow script
+                operation.runs_alone = True  # so as not to fail with another client's slow script
                 operation.is_pooled = False
             if operation.waited_ticks > self._env.messenger.max_wait_ticks:
                 operation.fail(NO_LEADER)
@@ -344,7 +345,7 @@ class Attempt:
             each.contended, each.has_waited = None if report.is_blocked else obstacles, not blocked
             if report.is_blocked:
                 each.obstacles, each.is_pooled = obstacles, each.is_pooled and blocks_all
-            elif not blocked and each.obstacles is not each:
+            elif not blocked:
                 each.obstacles = None
         self._check_batch()
         if report.refusal:
@@ -356,7 +357,7 @@ class Attempt:
     def _stop_guessing(self) -> NoReturn:
         """Start again without the shards that only a prediction has added, since one of them is slow to answer."""
         for each in self.operations:
-            each.obstacles, each.may_guess_shards, each.is_pooled = each, False, False
+            each.runs_alone, each.may_guess_shards, each.is_pooled = True, False, False
         raise RestartError
 
     def _check_batch(self) -> None:
