@@ -23,7 +23,7 @@ from redraft.node.transactions.participant.branches import Branches
 from redraft.node.transactions.participant.participant import Participant
 from redraft.raft.leader import Leader
 from redraft.slots import key_slot
-from support.cross_shard import A, B, C, D, run, sharded_fleet, start
+from support.cross_shard import A, B, C, D, key_in, run, sharded_fleet, start
 from support.fleet import RAFT_TICK_MS, Fleet
 from support.processes import ReplyError
 from support.shards import OneShardWorld, finish_moves, fleet_of_two_shards, know_each_other
@@ -93,6 +93,24 @@ def test_a_transaction_that_gets_no_lock_fails_without_effect(fleet):
         clients = [start(fleet, line) for line in (SCRIPT, f"MSET {A} 1 {B} 1", f"MGET {A} {B}")]
         assert replies_at_the_limit(fleet, *clients) == [NOT_RUN] * 3
     assert run(fleet, f"MGET {A} {B}", SCRIPT) == [[None, None], 2]
+
+
+def test_an_overdue_transaction_makes_no_shard_unavailable_that_has_granted_its_lock(fleet):
+    availability = fleet[1].node.transactions.coordinator._env.availability
+    with (
+        mock.patch.object(Branches, "_delays_others", return_value=False),
+        mock.patch.object(fleet[3].node.transactions.coordinator, "_count_waits", return_value=[]),
+        mock.patch.object(availability, "report_failure", wraps=availability.report_failure) as report_failure,
+    ):
+        stuck_script(fleet)
+        assert replies_at_the_limit(fleet, start(fleet, f"MSET {key_in(0, 'free')} 1 {B} 1")) == [NOT_RUN]
+    assert report_failure.call_args_list == [mock.call(1)]
+
+
+def test_a_transaction_that_has_all_its_locks_ends_at_the_limit_too():
+    fleet = sharded_fleet("remote", node_stall_timeout=STALL_MS)
+    with mock.patch.object(Participant, "_on_submit"):
+        assert replies_at_the_limit(fleet, start(fleet, f"MGET {B} {C}")) == [NOT_RUN]
 
 
 def test_client_pause_has_its_own_timeout(fleet):

@@ -280,7 +280,7 @@ class Coordinator:
             if is_excused := bool(max_ticks) and attempt.locks.is_excused:
                 excused.update(attempt.locks.shards)
             if self._count_waits(self._due(attempt.operations), excused if is_excused else set()) and not is_excused:
-                attempt.locks.lose([*attempt.locks.claims])  # it treats that as the loss of its leaders
+                attempt.locks.time_out()
             # One with other operations keeps its place in the lock queues.
             attempt.must_restart |= all(map(_IS_ABANDONED, attempt.operations)) and not attempt.locks.has_all
         self._tick_queue(excused)

@@ -329,6 +329,10 @@ class LockSet:
             )
             self._messenger.send_to_leader(shard, starved)
 
+    def time_out(self) -> None:
+        """End an overdue wait as if its leaders were lost: those that have granted no lock, or else all."""
+        self.lose([*(self.claims.keys() - self.grants.keys() or self.claims)])
+
     def lose(self, shards: list[int]) -> None:
         """Give up requests because of their leaders."""
         self.lost.update(shards)
