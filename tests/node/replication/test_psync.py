@@ -8,12 +8,15 @@ from unittest import mock
 
 import pytest
 
-from redraft.error_codes import NO_REPLICAS
+from redraft.commands.replication import OUTDATED
+from redraft.error_codes import NO_LEADER, NO_REPLICAS
 from redraft.errors import CommandError
 from redraft.levels import OUTGOING_STREAM
 from redraft.node.replication.psync import histories
+from redraft.node.replication.stream import reader
 from redraft.node.replication.stream.reader import Reader
 from redraft.node.replication.stream.records import GONE
+from redraft.node.replication.stream.source import StreamSource
 from redraft.rdb.file import FileReader, Key
 from redraft.resp.parser import unpack_calls
 from support.cross_shard import A, B, C, D
@@ -195,6 +198,51 @@ def test_where_no_stream_can_follow_a_link_ends_and_a_replica_is_refused():
     assert Follower(cluster, earlier=follower).reply == "-NOMASTERLINK"
     with mock.patch.object(cluster.nodes()[0].table, "level", OUTGOING_STREAM - 1):
         assert Follower(cluster).words == NO_REPLICAS.split()[1:]
+
+
+@pytest.mark.parametrize(
+    ("request_line", "error", "gets_snapshot"),
+    [
+        ("SYNC", OUTDATED, True),
+        ("PSYNC ? -1", OUTDATED, False),
+        ("PSYNC ? -1", NO_LEADER, True),
+        (f"PSYNC {'a' * 40} 7", NO_LEADER, False),
+        (f"PSYNC {'a' * 40} 7", NO_REPLICAS, True),
+    ],
+)
+def test_a_tool_gets_a_snapshot_without_a_stream_unless_it_should_ask_again(request_line, error, gets_snapshot):
+    cluster = Cluster()
+    sender = cluster.nodes()[0].server.rdb_sender = mock.Mock()
+    (client := cluster.fleet[1].connect()).feed = (received := bytearray()).extend
+    with mock.patch.object(StreamSource, "ensure_recording", side_effect=CommandError(error)):
+        client.ask(request_line)
+        cluster.pass_time(200)
+    assert (sender.begin.called, received.startswith(b"-NOMASTERLINK")) == (gets_snapshot, not gets_snapshot)
+
+
+def test_a_link_outlasts_its_timeout_while_an_absent_node_may_fill_a_gap(monkeypatch, caplog):
+    monkeypatch.setattr(reader, "GAP_WAIT_MS", 8000)
+    cluster = Cluster("one shard", repl_timeout=3)
+    follower = Follower(cluster)
+    cluster.fleet.kill(3)
+    for node in cluster.nodes():
+        monkeypatch.setattr(node.replication.source.effects, "maybe_read", mock.AsyncMock(return_value=None))
+    for _ in range(12):
+        follower.acknowledge()
+    assert not follower.client.closed
+    cluster.until(lambda: follower.acknowledge() or follower.client.closed, 1)
+    assert GONE.partition(" ")[2] in caplog.text
+
+
+def test_a_replica_that_continues_under_a_new_id_ends_its_stale_link():
+    cluster = Cluster()
+    stale, other = Follower(cluster), Follower(cluster)
+    cluster("SET one 1")
+    assert stale.written() == ["one"]
+    again = Follower(cluster, earlier=stale)
+    cluster("SET two 2")
+    assert (again.reply, again.written()) == ("+CONTINUE", ["two"])
+    assert (stale.client.closed, other.client.closed) == (True, False)
 
 
 def test_followers_are_listed_but_count_for_nothing():

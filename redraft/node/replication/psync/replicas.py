@@ -37,6 +37,14 @@ REFUSAL_MS, REFUSAL_FACTOR = 10_000, 10
 that took."""
 
 
+def _should_ask_again(since: tuple[bytes, int] | None, error: CommandError) -> bool:
+    """Whether a refusal serves a tool better than a snapshot without a stream: its PSYNC will soon succeed, or it has
+    an offset that it may still continue from."""
+    if since is None or error.text == NO_REPLICAS:
+        return False
+    return error.text.startswith("TRYAGAIN") or since[0] != b"?"
+
+
 class Replicas:
     """The followers that are connected to this node. They count toward no quorum and no WAIT."""
 
@@ -72,7 +80,7 @@ class Replicas:
 
     def begin(self, session: Session, since: tuple[bytes, int] | None, send_local: Callable[[], None]) -> None:
         """Serve a session until it closes. `since` has PSYNC's id and the last offset received. Without a stream,
-        a tool gets its snapshot from `send_local`, which raises CommandError."""
+        a tool may get a snapshot from `send_local`, which raises CommandError."""
         link = Link(self._node, self.histories, session, self.handshake(session), is_psync=since is not None)
         self.links[session] = link
         task = self._tasks[session] = Task(self._node, self._serve(link, since, send_local))
@@ -101,7 +109,7 @@ class Replicas:
         try:
             await link.with_newlines(self._ensure_stream())
         except CommandError as error:
-            if PSYNC2 in link.handshake.capabilities:
+            if PSYNC2 in link.handshake.capabilities or _should_ask_again(since, error):
                 raise
             send_local()
             log.warning("%s gets only a snapshot: %s", link.session.address, error.text)
