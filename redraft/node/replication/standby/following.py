@@ -48,12 +48,13 @@ def require_compatible(
         raise CommandError(f"ERR {other} has feature level {source.level}: upgrade {own}")
 
 
-def _is_copying(state: ReplicationState) -> bool:
-    return state.position is None or state.needs_copy
+def _maybe_position(state: ReplicationState) -> Position | None:
+    """Where the stream continues; None until a full copy is complete."""
+    return None if state.needs_copy else state.position
 
 
 def _without_staged_values(state: ReplicationState) -> dict[str, Any] | None:
-    return {"staging": 0} if state.staging and not _is_copying(state) else None
+    return {"staging": 0} if state.staging and _maybe_position(state) is not None else None
 
 
 def _joined(batches: list[Batch]) -> list[Batch]:
@@ -90,14 +91,14 @@ class Following:
         while (state := self._state).role is Role.STANDBY and not state.receipts:
             if state.accepted:
                 await self._await_outcome()
-            elif state.position is None or state.needs_copy:
+            elif (position := _maybe_position(state)) is None:
                 await self._copy()
             elif state.staging:  # from an interrupted batch
                 await self._write(staging=0)
-            elif state.position.fence not in (0, self._examined_fence):
-                await self._examine_fence(state.position.fence)
+            elif position.fence not in (0, self._examined_fence):
+                await self._examine_fence(position.fence)
             else:
-                await self._stream(state.position)
+                await self._stream(position)
 
     async def _write(self, effects: bytes = b"", **changes: Any) -> None:
         await self._register.give_way()
@@ -108,7 +109,7 @@ class Following:
                 await self._register.update(lambda state: {"needs_copy": True} if state.role is Role.STANDBY else None)
             if (shortage := _SHORTAGES.get(error.text)) is not None:
                 self._progress.is_full = True
-                is_copy = _is_copying(self._state)
+                is_copy = _maybe_position(self._state) is None
                 if not is_copy:
                     await self._register.update(_without_staged_values)
                 wanted = "a full copy beside its earlier data" if is_copy else "the source's next write"
@@ -195,7 +196,8 @@ class Following:
         progress = self._progress
         progress.lag_bytes = changes.lag_bytes + sum([len(each.commands) for each in changes.batches])
         for batch in changes.batches if is_stepwise else _joined(changes.batches):
-            has_moved = self._state.position is None or self._state.position.points != batch.position.points
+            assert self._state.position is not None
+            has_moved = self._state.position.points != batch.position.points
             pause_ms = IDLE_COMMIT_MS if has_moved else UNCHANGED_COMMIT_MS
             is_due = self._node.monotonic_ms() >= self._written_ms + pause_ms
             if batch.commands or is_due or batch.position.fence not in (0, self._examined_fence):
