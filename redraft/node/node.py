@@ -173,13 +173,13 @@ class Node(TickLoop):
             self, self.migration.payload_elision, self.timing, self.transactions, self.gateways.messages
         )
         self.log_repair = LogRepair(self)
-        self.disk_stall = DiskStall(self, self.log_repair)
-        self.out_of_memory = OutOfMemory(self)
+        DiskStall(self, self.log_repair)
+        OutOfMemory(self)
         self.write_stall = WriteStall(self)
-        self.disk_quota = DiskQuota(self, self.write_stall.schedule)
+        DiskQuota(self, self.write_stall.schedule)
         self.shutdown = GracefulShutdown(self, self.transactions)
         self.server = ServerHooks()
-        self._stages = StageObserver(self, self.transactions.coordinator)
+        StageObserver(self, self.transactions.coordinator)
 
         self._builder = ShardBuilder(self, open_shard, first_shards, partial(SessionContext, self), factories)
         self.shard_added: Event[[ShardContext]] = Event()

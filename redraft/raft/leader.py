@@ -202,7 +202,7 @@ class Leader:
 
     def on_applied(self) -> None:
         """Continue a transfer that waits for entries to be applied."""
-        if self.transferee != NO_NODE and not self._timeout_now_sent:
+        if not self._timeout_now_sent:
             self._maybe_send_timeout_now()
 
     def commit(self) -> bool:

@@ -34,7 +34,7 @@ class UserService:
         self.definitions = definitions = UserDefinitions(node.settings, TABLE, node.config.users, self.store)
         self.guard = PeerGuard(node)
         self.logins = NodeLogins(node)
-        self._revocation = Revocation(node, self.logins)
+        Revocation(node, self.logins)
         self.replica = UserReplica(node, definitions)
         self.editor = UserEditor(node, definitions, self.replica)
         self.requests = UserRequests(node, self.replica, self.editor, self.guard)

@@ -64,7 +64,7 @@ class MigrationManager:
         """Raft ticks until the next attempt of a move."""
         self._clearing: dict[GroupId, Operation] = {}
         self._throttle = MigrationThrottle(node.settings)
-        self._retired_cleaner = RetiredShardCleaner(node)
+        RetiredShardCleaner(node)
         self._pauses = PauseStats()
         self._with_leftovers: list[ShardContext] = []
         """The shards that have keys of a migration which may be over."""
