@@ -23,6 +23,10 @@ with pytest.MonkeyPatch.context() as patch:
 
 ROOT = TOOLS.parent
 OUTAGES = {"shards": 64, "outage_seconds": [0.5, 0.6, 1.0]}
+SUSTAINED = {
+    "systems": {"redis7": "Redis 7.0", "redis8": "Redis 8.8", "node": "1 node", "etcd": "etcd 3.4"},
+    "commands_per_s": {"set-1": {"redis7": 40_000, "redis8": 41_000, "node": 12_345, "etcd": 3000}},
+}
 
 
 def record(results: object, hardware: str = "2 cores") -> dict[str, Any]:
@@ -78,25 +82,24 @@ def test_a_percentile_needs_ten_samples_above_it(samples: int, shown: int) -> No
     assert tables.tail_latency(comparison("cache", samples=samples)).endswith(f"| 1 node | {' | '.join(cells)} |")
 
 
-def test_the_headline_is_written_once_all_its_sections_have_results(pages: Pages, tmp_path: Path) -> None:
+def test_the_headline_has_the_sustained_rates_and_no_simulated_figure(pages: Pages, tmp_path: Path) -> None:
     results = [scale_out.Result(nodes, "SET", rate, 2, 3, 2, 9, 0.1) for nodes, rate in ((3, 200), (24, 1500))]
     pages.save("scaling", record("\n".join([scale_report.HEADER, *map(scale_report.table_row, results)])))
-    pages.save("throughput", record(comparison("set-1", "get-1", "set-16")))
     pages.render("scaling")
     assert "](pictures/scaling.svg)" in (tmp_path / PAGE).read_text()
     assert (tmp_path / "docs/pictures/scaling.svg").read_text() == scale_report.plot(results)
     assert (tmp_path / README).read_text() == block("headline")
 
-    pages.save("mixes", record(comparison("cache")))
+    pages.save("throughput", record(SUSTAINED))
     pages.render("throughput")
+    assert "| SET | 40,000 | 41,000 | 3,000 | 12,300 |" in (tmp_path / PAGE).read_text()
     headline = (tmp_path / README).read_text()
-    assert "| SET | 40,000 | 12,300 |" in headline
-    assert "| 1.00× | 0.31× |" in headline
-    assert "24 nodes complete 7.5 times the SETs of 3." in headline
+    assert "| Commands/s | Redis 8.8 | etcd 3.4 | redraft, 1 node |" in headline
+    assert "| SET | 41,000 | 3,000 | 12,300 |" in headline
 
 
 def test_each_machine_is_named_with_its_sections(pages: Pages, tmp_path: Path) -> None:
-    pages.save("throughput", record(comparison("set-1")))
+    pages.save("throughput", record(SUSTAINED))
     pages.save("failover", record(OUTAGES, "8 cores"))
     pages.render("failover")
     found = re.findall(r"of (\w+) come from (\d) cores", (tmp_path / PAGE).read_text())

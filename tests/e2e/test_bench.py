@@ -110,6 +110,28 @@ def test_light_load_benchmark_keeps_to_its_rate_and_compares_with_redis(tmp_path
     assert 0 < ours["requests_per_s"] <= 50
 
 
+@pytest.mark.skipif(shutil.which("redis-benchmark") is None, reason="redis-benchmark is not installed")
+def test_sustained_benchmark_reports_the_median_round_of_each_system(tmp_path: Path) -> None:
+    written = tmp_path / "sustained.json"
+    options = ["--systems=node", "--only=set-16,get-16", "--keys=200", "--seconds=0.05", "--json", written]
+    subprocess.run([sys.executable, BENCH, "sustained", *options], check=True, timeout=RUN_SECONDS)
+    found = json.loads(written.read_text())
+    assert list(found["systems"]) == ["redis7", "node"]
+    for test in ("set-16", "get-16"):
+        assert found["commands_per_s"][test] == {name: sorted(each)[1] for name, each in found["rounds"][test].items()}
+
+
+def test_node_benchmark_finds_all_keys_after_a_stop_and_after_a_kill(tmp_path: Path) -> None:
+    options = ["--memory", "--keys=5000", "--json", written := tmp_path / "memory.json"]
+    subprocess.run([sys.executable, BENCH, "node", *options], check=True, timeout=RUN_SECONDS)
+    found = json.loads(written.read_text())
+    assert (found["stop"]["status"], found["restart_after_stop_keys"], found["restart_after_kill_9_keys"]) == (
+        0,
+        5001,
+        5001,
+    )
+
+
 def test_flushes_benchmark_counts_only_the_measured_flushes(tmp_path: Path) -> None:
     written = tmp_path / "flushes.json"
     options = ["--keys=500", "--seconds=0.1", "--rate=500", "--interval=1000", "--json", written]

@@ -121,8 +121,8 @@ def main(argv: list[str]) -> None:
     add_directory_option(parser)
     options = parser.parse_args(argv)
     require_baseline(parser)
-    if options.etcd and not find_server("etcd"):
-        parser.error("etcd is not installed; run `tools/install-servers etcd`")
+    if options.etcd:
+        etcd.require(parser)
     exit_on_signals()
     try:
         results = run(options)

@@ -25,7 +25,6 @@ import platform
 import re
 import shutil
 import signal
-import socket
 import statistics
 import subprocess
 import sys
@@ -36,26 +35,27 @@ from dataclasses import asdict, dataclass, field
 from multiprocessing.connection import Connection as Pipe
 from pathlib import Path
 
-import hiredis
-
 from benchmarks import ROOT
 from benchmarks.common import (
     add_directory_option,
     add_json_option,
-    cpu_seconds,
     exit_on_signals,
     make_parser,
     percentile,
+    positive,
+    temporary_directory,
     writable_file,
     write_json,
 )
-from redraft.testing import launcher
-from support.processes import free_port
+from benchmarks.load import LoadError, bulk_load
+from benchmarks.memory import memory_bytes, started
+from benchmarks.systems import BASELINE, START_SECONDS, System, ask, info, running
+from benchmarks.workloads import string_key
+from redraft.testing.launcher import ProcessError
+from support.processes import Connection
 
-START_SECONDS = 300
 RUN_SECONDS = 900
 """Timeout for one redis-benchmark run, which would otherwise wait forever for a hung server."""
-BATCH_KEYS = 1000
 PINGS = ["ping_inline", "ping_mbulk"]
 RANGES = ["lrange_100", "lrange_300", "lrange_500", "lrange_600"]
 WRITES = ["set", "incr", "lpush", "rpush", "lpop", "rpop", "sadd", "hset", "spop", "zadd", "zpopmin", "mset"]
@@ -64,147 +64,24 @@ SCRIPT = ["eval", "return redis.call('SET', KEYS[1], ARGV[1])", "1", "key:__rand
 TESTS = [*PINGS, "get", *WRITES, *RANGES, "eval"]
 GROUPS = {"ping": PINGS, "lrange": RANGES}
 REDRAFT, AOF, MEMORY = "redraft", "redis aof-always", "redis memory"
-REDIS_ARGUMENTS = {
-    AOF: ["--appendonly", "yes", "--appendfsync", "always", "--save", ""],
-    MEMORY: ["--appendonly", "no", "--save", ""],
-}
 RATIO_NOTE = "ratios compare medians from the same run"
 
 
-class BenchError(Exception):
-    """The benchmark cannot continue."""
-
-
-class Client:
-    """A connection that sends batches and reads replies."""
-
-    def __init__(self, port: int) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout=120)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._reader = hiredis.Reader()
-
-    def read(self) -> object:
-        """Read the next reply. Error replies are returned, not raised."""
-        while (reply := self._reader.gets()) is False:
-            data = self.socket.recv(65536)
-            if not data:
-                raise BenchError("the server closed the connection")
-            self._reader.feed(data)
-        return reply
-
-    def ask(self, *words: bytes) -> object:
-        """Send one command and return its reply."""
-        self.socket.sendall(hiredis.pack_command(words))
-        return self.read()
-
-    def load(self, keys: int, value_bytes: int) -> None:
-        """SET every key that redis-benchmark -r can pick, in pipelines of `BATCH_KEYS`."""
-        value = b"x" * value_bytes
-        for first in range(0, keys, BATCH_KEYS):
-            batch = [(b"SET", b"key:%012d" % number, value) for number in range(first, min(first + BATCH_KEYS, keys))]
-            self.socket.sendall(b"".join(map(hiredis.pack_command, batch)))
-            for _ in batch:
-                if (reply := self.read()) != b"OK":
-                    raise BenchError(f"SET failed: {reply!r}")
-
-
-class Server:
-    """A restartable server process with its own data directory and log file."""
-
-    def __init__(self, name: str, base: Path, arguments: list[str]) -> None:
-        self.name = name
-        self.directory = base / name.replace(" ", "-")
-        self.log = base / f"{self.directory.name}.log"
-        self.arguments = arguments
-        self.port = 0
-        self.process: launcher.LoggedProcess | None = None
-
-    def start(self) -> float:
-        """Start the server and return the seconds until it answers PING."""
-        self.directory.mkdir(exist_ok=True)
-        self.port = 0 if self.name == REDRAFT else free_port()
-        program = [*launcher.REDRAFT, "server"] if self.name == REDRAFT else ["redis-server", "--bind", "127.0.0.1"]
-        command = [*program, "--port", self.port, "--dir", self.directory, *self.arguments]
-        began = time.perf_counter()
-        self.process = launcher.LoggedProcess(command, self.log, self.name, cwd=ROOT)
-        try:
-            self.process.expect(
-                self._responds_to_ping,
-                "did not start",
-                seconds=START_SECONDS,
-                interval_seconds=0.002,
-                ignoring=(ConnectionError,),
-            )
-        except launcher.ProcessError as error:
-            raise BenchError(f"{self.name} did not start") from error
-        return time.perf_counter() - began
-
-    def _responds_to_ping(self) -> bool:
-        assert self.process is not None
-        if "Ready to accept connections" not in self.process.output:  # until then, another process may have the port
-            return False
-        if not self.port and (ready := launcher.READY.search(self.process.output)):
-            self.port = int(ready[2])
-        client = Client(self.port)
-        with client.socket:
-            return client.ask(b"PING") == b"PONG"
-
-    @property
-    def pid(self) -> int:
-        assert self.process is not None
-        return self.process.process.pid
-
-    def has_exited(self) -> bool:
-        """Return whether the process has exited or was never started."""
-        return self.process is None or not self.process.is_running
-
-    def tail(self) -> str:
-        """Return the last lines of the server log."""
-        return "\n".join(self.log.read_text(errors="replace").splitlines()[-15:])
-
-    def memory_bytes(self, name: str = "VmRSS") -> int:
-        """Read a field of /proc/PID/status: VmRSS for current RSS, VmHWM for peak RSS."""
-        match = re.search(rf"^{name}:\s+(\d+) kB", Path(f"/proc/{self.pid}/status").read_text(), re.MULTILINE)
-        if match is None:
-            raise BenchError(f"{self.name} has no {name}")
-        return int(match.group(1)) * 1024
-
-    def shut_down(self) -> tuple[str, float, int]:
-        """Shut down gracefully. Returns the method used, the seconds taken and the exit status."""
-        assert self.process is not None
-        began = time.perf_counter()
-        client = Client(self.port)
-        how = "SHUTDOWN"
-        with client.socket, contextlib.suppress(BenchError, ConnectionError):
-            client.ask(b"SHUTDOWN")
-            # SHUTDOWN replies only on failure; on success the connection closes.
-            how = "SIGTERM"
-            self.process.stop(START_SECONDS)
-        status = self.process.wait(START_SECONDS)
-        return how, time.perf_counter() - began, status
-
-    def kill(self) -> None:
-        """Send SIGKILL and wait for the process to exit."""
-        if self.process is not None:
-            self.process.kill()
+def load_keys(system: System, options: argparse.Namespace) -> None:
+    """SET every key that redis-benchmark -r can pick."""
+    value = "x" * options.value_bytes
+    bulk_load(system.port, (("SET", string_key(number), value) for number in range(options.keys)))
 
 
 @contextlib.contextmanager
-def temporary_servers(parent: str | None, names: list[str], arguments: list[str]) -> Iterator[list[Server]]:
-    """Yield servers that are ready to start; kill them and remove their directories on exit."""
-    with tempfile.TemporaryDirectory(prefix="redraft-bench-", dir=parent, ignore_cleanup_errors=True) as base:
-        servers = [Server(name, Path(base), REDIS_ARGUMENTS.get(name, arguments)) for name in names]
-        try:
-            yield servers
-        except (BenchError, OSError) as error:
-            tails = [f"{s.name} exited; end of its log:\n{s.tail()}" for s in servers if s.process and s.has_exited()]
-            raise BenchError("\n".join([str(error), *tails])) from error
-        finally:
-            # A second Ctrl-C must not leave a server behind.
-            for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-                signal.signal(number, signal.SIG_IGN)
-            for server in servers:
-                server.kill()
+def running_all(names: list[str], base: Path, arguments: list[str]) -> Iterator[list[System]]:
+    """Run the servers, labeled with their names."""
+    kinds = {REDRAFT: ["node", *arguments], AOF: [BASELINE], MEMORY: [BASELINE, "--appendonly", "no"]}
+    with contextlib.ExitStack() as stack:
+        yield [
+            stack.enter_context(running(kinds[name][0], base / name, *kinds[name][1:]))._replace(label=name)
+            for name in names
+        ]
 
 
 @dataclass(frozen=True)
@@ -222,14 +99,14 @@ class Run:
     cpu_us_per_request: float | None
 
 
-def benchmark(server: Server, test: str, pipeline: int, number: int, options: argparse.Namespace) -> Run:
+def benchmark(server: System, test: str, pipeline: int, number: int, options: argparse.Namespace) -> Run:
     """Run redis-benchmark once."""
     # Deeper pipelines finish sooner, so send more requests to keep the run measurable.
     requests = options.requests * math.isqrt(pipeline)
     command = f"redis-benchmark -h 127.0.0.1 -p {server.port} --csv -n {requests} -P {pipeline}".split()
     command += f"-c {options.clients} -r {options.keys} -d {options.value_bytes}".split()
     command += SCRIPT if test == "eval" else ["-t", test]
-    began, cpu = time.monotonic(), cpu_seconds(server.pid)
+    began, cpu = time.monotonic(), server.cpu_seconds()
     with tempfile.TemporaryFile("w+") as output:
         process = subprocess.Popen(command, stdout=output, stderr=subprocess.STDOUT)
         try:
@@ -237,24 +114,24 @@ def benchmark(server: Server, test: str, pipeline: int, number: int, options: ar
                 with contextlib.suppress(subprocess.TimeoutExpired):
                     process.wait(0.25)
                 # redis-benchmark retries forever if the server has exited.
-                if server.has_exited() or time.monotonic() - began > RUN_SECONDS:
-                    raise BenchError(f"{server.name} exited or hung during {test} at pipeline depth {pipeline}")
+                if server.servers[0].process.poll() is not None or time.monotonic() - began > RUN_SECONDS:
+                    raise LoadError(f"{server.label} exited or hung during {test} at pipeline depth {pipeline}")
         finally:
             process.kill()
             process.wait()
-        cpu = cpu_seconds(server.pid) - cpu
+        cpu = server.cpu_seconds() - cpu
         output.seek(0)
         lines = output.read().splitlines()
     errors = [line for line in lines if not line.startswith(('"', "WARNING: Could not fetch server CONFIG"))]
     rows = list(csv.DictReader(line for line in lines if line.startswith('"')))
     if process.returncode or errors or not rows or "p99_latency_ms" not in rows[-1]:
         details = "; ".join(errors) or "no results (redis-benchmark 6.2 or later is required)"
-        raise BenchError(f"redis-benchmark -t {test} against {server.name} failed: {details}")
+        raise LoadError(f"redis-benchmark -t {test} against {server.label} failed: {details}")
     row = rows[-1]
     # The LRANGE tests first fill the list with LPUSH, whose CPU time cannot be separated.
     cpu_us = cpu * 1e6 / requests if len(rows) == 1 else None
     p50, p99 = float(row["p50_latency_ms"]), float(row["p99_latency_ms"])
-    return Run(server.name, test, pipeline, number, requests, float(row["rps"]), p50, p99, cpu_us)
+    return Run(server.label, test, pipeline, number, requests, float(row["rps"]), p50, p99, cpu_us)
 
 
 @dataclass
@@ -286,24 +163,22 @@ class Cell:
         return {name: own / self.median(name).requests_per_s for name in names if name != REDRAFT}
 
 
-def compare(options: argparse.Namespace, names: list[str]) -> dict[str, object]:
+def compare(options: argparse.Namespace, names: list[str], base: Path) -> dict[str, object]:
     """Run every test, print the table and return the results."""
     cells = [Cell(test, pipeline) for test in options.tests for pipeline in options.pipelines]
-    with temporary_servers(options.directory, names, options.server_arg) as servers:
-        for server in servers:
-            server.start()
+    with running_all(names, base, options.server_arg) as servers:
         loaded = False
         for cell in cells:
             if cell.test == "get" and not loaded:
                 for server in servers:
-                    print(f"loading {options.keys} keys into {server.name}", file=sys.stderr)
-                    Client(server.port).load(options.keys, options.value_bytes)
+                    print(f"loading {options.keys} keys into {server.label}", file=sys.stderr)
+                    load_keys(server, options)
                 loaded = True
             for number in range(1, options.rounds + 1):
                 for server in servers:
                     run = benchmark(server, cell.test, cell.pipeline, number, options)
                     cell.runs.append(run)
-                    what = f"{cell.test} P{cell.pipeline} round {number} {server.name}"
+                    what = f"{cell.test} P{cell.pipeline} round {number} {server.label}"
                     print(f"{what}: {run.requests_per_s:,.0f}/s", file=sys.stderr)
     print(f"{options.rounds} rounds, {options.clients} clients, {options.keys} random keys", end="; ")
     print(f"values of {options.value_bytes} bytes; medians over the rounds\n")
@@ -364,20 +239,38 @@ def probe(port: int, pipe: Pipe) -> None:
     """
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    client, took = Client(port), []
+    client, took = Connection(port), []
     words = [(b"SET", b"probe", b"x"), (b"GET", b"probe")]
     try:
-        while not pipe.poll():
+        while not (took and pipe.poll()):
             for command in words:
                 began = time.perf_counter_ns()
-                client.ask(*command)
+                client(*command)
                 took.append(time.perf_counter_ns() - began)
-    except (BenchError, OSError) as error:
+    except (EOFError, OSError) as error:
         print(f"the probe stopped: {error}", file=sys.stderr)
     pipe.send(took)
 
 
-def memory(options: argparse.Namespace) -> dict[str, object]:
+def load_with_probe(system: System, options: argparse.Namespace) -> tuple[float, list[int]]:
+    """Return the seconds that loading took, and the probe's latencies meanwhile."""
+    context = multiprocessing.get_context("fork")
+    pipe, other = context.Pipe()
+    prober = context.Process(target=probe, args=(system.port, other), daemon=True)
+    prober.start()
+    other.close()
+    began = time.perf_counter()
+    load_keys(system, options)
+    seconds = time.perf_counter() - began
+    pipe.send("stop")
+    took: list[int] = pipe.recv()
+    prober.join()
+    if not took:
+        raise LoadError("the latency probe measured nothing: load more keys")
+    return seconds, took
+
+
+def memory(options: argparse.Namespace, directory: Path) -> dict[str, object]:
     """Load keys and report memory, latency, tick durations and restart time after a shutdown and a crash."""
     found: dict[str, object] = {}
 
@@ -385,26 +278,11 @@ def memory(options: argparse.Namespace) -> dict[str, object]:
         found[name] = value
         print(f"{name:<34}{shown}")
 
-    with temporary_servers(options.directory, [REDRAFT], options.server_arg) as (server,):
-        report("start_empty_s", seconds := server.start(), f"{seconds:.2f}")
-        before = server.memory_bytes()
-        context = multiprocessing.get_context("fork")
-        pipe, other = context.Pipe()
-        prober = context.Process(target=probe, args=(server.port, other), daemon=True)
-        prober.start()
-        other.close()
-        began = time.perf_counter()
-        Client(server.port).load(options.keys, options.value_bytes)
-        seconds = time.perf_counter() - began
-        pipe.send("stop")
-        try:
-            took: list[int] = sorted(pipe.recv())
-        except EOFError:
-            raise BenchError("the latency probe ended early") from None
-        prober.join()
-        if not took:
-            raise BenchError("the latency probe measured nothing: load more keys")
-        after, peak = server.memory_bytes(), server.memory_bytes("VmHWM")
+    with started("node", directory, *options.server_arg) as (system, seconds):
+        report("start_empty_s", seconds, f"{seconds:.2f}")
+        before = memory_bytes(system)
+        seconds, took = load_with_probe(system, options)
+        after, peak = memory_bytes(system), memory_bytes(system, "VmHWM")
         report("load_keys_per_s", options.keys / seconds, f"{options.keys / seconds:,.0f} ({seconds:.1f} s total)")
         report("rss_before_bytes", before, f"{before:,}")
         report("rss_after_bytes", after, f"{after:,}")
@@ -415,25 +293,23 @@ def memory(options: argparse.Namespace) -> dict[str, object]:
         for name, share in (("p50", 0.5), ("p99", 0.99), ("p999", 0.999), ("max", 1.0)):
             ms = percentile(took, share) / 1e6
             report(f"probe_{name}_ms", ms, f"{ms:.3f}")
-        info = Client(server.port).ask(b"INFO", b"everything")
-        text = info.decode(errors="replace") if isinstance(info, bytes) else ""
-        ticks = dict(line.split(":", 1) for line in text.splitlines() if line.startswith("tick_") and ":" in line)
-        report("info_ticks", ticks, "" if ticks else "INFO has no tick_ lines")
-        for name, value in ticks.items():
-            print(f"  {name:<32}{value}")
-        how, seconds, status = server.shut_down()
-        report("stop", {"how": how, "seconds": seconds, "status": status}, f"{how}, {seconds:.2f} s, status {status}")
-        # The probe adds one key.
-        expected, lost = options.keys + 1, False
-        for name in ("restart_after_stop", "restart_after_kill_9"):
-            seconds = server.start()
-            size = Client(server.port).ask(b"DBSIZE")
-            lost = lost or size != expected
-            verdict = "all" if size == expected else f"EXPECTED {expected:,}"
-            report(f"{name}_s", seconds, f"{seconds:.2f} until PING is answered; {size} keys ({verdict})")
-            found[f"{name}_keys"] = size if isinstance(size, int) else str(size)
-            server.kill()
-        found["keys_as_expected"] = not lost
+        ticks = {name: value for name, value in info(system.port, "everything").items() if name.startswith("tick_")}
+        report("info_ticks", ticks, "".join(f"\n  {name:<32}{value}" for name, value in ticks.items()))
+        began = time.perf_counter()
+        with contextlib.suppress(EOFError, ConnectionError):  # SHUTDOWN replies only on failure
+            raise LoadError(f"SHUTDOWN failed: {ask(system.port, 'SHUTDOWN')}")
+        status, seconds = system.servers[0].process.wait(START_SECONDS), time.perf_counter() - began
+        stop = {"how": "SHUTDOWN", "seconds": seconds, "status": status}
+        report("stop", stop, f"SHUTDOWN, {seconds:.2f} s, status {status}")
+    expected, lost = options.keys + 1, False  # the probe adds one key
+    for name in ("restart_after_stop", "restart_after_kill_9"):
+        with started("node", directory, *options.server_arg) as (system, seconds):
+            size = ask(system.port, "DBSIZE")
+        lost = lost or size != expected
+        verdict = "all" if size == expected else f"EXPECTED {expected:,}"
+        report(f"{name}_s", seconds, f"{seconds:.2f} until PING is answered; {size} keys ({verdict})")
+        found[f"{name}_keys"] = size if isinstance(size, int) else str(size)
+    found["keys_as_expected"] = not lost
     return found
 
 
@@ -458,16 +334,9 @@ def machine(directory: str | None) -> dict[str, object]:
     }
 
 
-def positive(text: str) -> int:
-    """Parse a positive integer."""
-    if (number := int(text)) < 1:
-        raise ValueError
-    return number
-
-
 def depths(text: str) -> list[int]:
     """Parse comma-separated pipeline depths."""
-    return [positive(word) for word in text.split(",")]
+    return [*map(positive(int), text.split(","))]
 
 
 def tests(text: str) -> list[str]:
@@ -484,16 +353,16 @@ def main(argv: list[str]) -> None:
     add = parser.add_argument
     add("--tests", type=tests, default="set,get,incr", help="tests for redis-benchmark -t (default %(default)s)")
     add("--pipelines", type=depths, default="1,16,64", help="depths (default %(default)s)")
-    add("--clients", type=positive, default=50, help="connections (default %(default)s)")
-    add("--keys", type=positive, default=1_000_000, help="number of distinct keys (default %(default)s)")
-    add("--value-bytes", type=positive, help="size of a value (default 3; with --memory 100)")
+    add("--clients", type=positive(int), default=50, help="connections (default %(default)s)")
+    add("--keys", type=positive(int), default=1_000_000, help="number of distinct keys (default %(default)s)")
+    add("--value-bytes", type=positive(int), help="size of a value (default 3; with --memory 100)")
     add(
         "--requests",
-        type=positive,
+        type=positive(int),
         default=100_000,
         help=("requests per run, multiplied by √P at pipeline depth P (default %(default)s)"),
     )
-    add("--rounds", type=positive, default=3, help="runs of each measurement (default %(default)s)")
+    add("--rounds", type=positive(int), default=3, help="runs of each measurement (default %(default)s)")
     add("--memory", action="store_true", help="measure memory, latency under load and restarts instead")
     add("--server-arg", action="append", default=[], help="extra argument for redraft server; repeatable")
     add_directory_option(parser)
@@ -516,8 +385,9 @@ def main(argv: list[str]) -> None:
         print("redis-server is not installed: only redraft is measured")
         names = [REDRAFT]
     try:
-        found = memory(options) if options.memory else compare(options, names)
-    except BenchError as error:
+        with temporary_directory(options.directory) as base:
+            found = memory(options, Path(base)) if options.memory else compare(options, names, Path(base))
+    except (LoadError, EOFError, OSError, ProcessError) as error:
         sys.exit(f"tools/bench: {error}")
     except KeyboardInterrupt:
         sys.exit(130)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import argparse
+import math
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from benchmarks.common import cpu_seconds, subset_of
 from benchmarks.load import bulk_load, check_replies
@@ -24,6 +25,7 @@ RESTRICTED = {f"{name}-acl": name for name in TOPOLOGIES}
 """The systems whose clients are restricted by ACL rules, and the topology of each."""
 SAVING_FIELDS = ("rdb_bgsave_in_progress", "aof_rewrite_in_progress")
 """Kvrocks has neither."""
+START_SECONDS = 300
 
 
 def add_systems_option(parser: argparse.ArgumentParser) -> None:
@@ -57,10 +59,15 @@ class SyncedRedisServer(RedisServer):
     OPTIONS = (*RedisServer.OPTIONS, "--appendonly", "yes", "--appendfsync", "always")
 
 
+def ask(port: int, *words: str) -> Any:
+    """Return the reply to one command, on a connection of its own."""
+    with closing(Connection(port)) as connection:
+        return connection(*words)
+
+
 def info(port: int, section: str) -> dict[str, str]:
     """Return the fields of an INFO section."""
-    with closing(Connection(port)) as connection:
-        return dict(line.split(":", 1) for line in connection("INFO", section).decode().splitlines() if ":" in line)
+    return dict(line.split(":", 1) for line in ask(port, "INFO", section).decode().splitlines() if ":" in line)
 
 
 class System(NamedTuple):
@@ -89,16 +96,15 @@ class System(NamedTuple):
         self.wait_idle()
         for server in self.servers:
             if isinstance(server, Server):
-                with closing(Connection(server.port)) as connection:
-                    connection("SAVE")  # may be refused if a flush has just begun
+                ask(server.port, "SAVE")  # may be refused if a flush has just begun
         self.wait_idle()
 
-    def wait_quiet(self) -> None:
-        """Wait for all background work after a load: for two seconds with under a tenth of a core."""
-        used = -1.0
-        while (now := self.cpu_seconds()) - used > 0.2:
+    def wait_quiet(self, seconds: float = 2) -> None:
+        """Wait for all background work after a load: for `seconds` with under a tenth of a core."""
+        used = -math.inf
+        while (now := self.cpu_seconds()) - used > seconds / 10:
             used = now
-            time.sleep(2)
+            time.sleep(seconds)
 
 
 @contextmanager
@@ -132,15 +138,16 @@ def replicated_redis(directory: Path) -> Iterator[System]:
 
 
 @contextmanager
-def running(name: str, directory: Path) -> Iterator[System]:
-    """Run one of `RELEASES`, `TOPOLOGIES` or `RESTRICTED`, and kill it on exit."""
+def running(name: str, directory: Path, *arguments: str) -> Iterator[System]:
+    """Run one of `RELEASES`, `TOPOLOGIES` or `RESTRICTED`, and kill it on exit. A single server takes `arguments`."""
     with ExitStack() as stack:
         if name in RESTRICTED:
             system = stack.enter_context(running(RESTRICTED[name], directory))
             bulk_load(system.port, iter([("ACL", "SETUSER", "default", *RESTRICTED_RULES)]))
             yield system._replace(label=f"{system.label}, restricted")
         elif name in RELEASES:
-            redis = (KvrocksServer if name == "kvrocks" else SyncedRedisServer)(directory, program=find_server(name))
+            kind = KvrocksServer if name == "kvrocks" else SyncedRedisServer
+            redis = kind(directory, *arguments, program=find_server(name))
             stack.callback(redis.stop)
             product = name.rstrip("0123456789")
             version = info(redis.port, "server")[f"{product}_version"].rpartition(".")[0]
@@ -148,6 +155,6 @@ def running(name: str, directory: Path) -> Iterator[System]:
         elif name == "cluster":
             yield stack.enter_context(running_cluster(directory, 3, 1))._replace(label=TOPOLOGIES[name])
         else:
-            server = Server(directory, "--initial-shards", "8" if name == "shards" else "1")
+            server = Server(directory, *(["--initial-shards", "8"] if name == "shards" else []), *arguments)
             stack.callback(server.kill)
-            yield System(TOPOLOGIES[name], server.wait_ready().port, (server,))
+            yield System(TOPOLOGIES[name], server.wait_ready(START_SECONDS).port, (server,))

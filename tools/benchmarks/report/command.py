@@ -19,7 +19,7 @@ import sys
 import time
 from pathlib import Path
 
-from benchmarks import ROOT
+from benchmarks import ROOT, etcd
 from benchmarks.common import exit_on_signals, make_parser
 from benchmarks.report.machine import SERVERS
 from benchmarks.report.pages import PAGE, README, Pages
@@ -48,6 +48,7 @@ def parse_options(argv: list[str]) -> argparse.Namespace:
         parser.error("the plots of the mixes and the clients need matplotlib; run `tools/venv bench`")
     if not options.render:
         require_baseline(parser)
+        etcd.require(parser)
         if missing := [name for name in SERVERS if not find_server(name)]:
             parser.error(f"a server is not installed; run `tools/install-servers {' '.join(missing)}`")
         if shutil.which("redis-benchmark") is None:

@@ -13,7 +13,7 @@ from benchmarks.report.sections import SECTIONS
 
 PAGE, README, RESULTS = "docs/performance.md", "README.md", "build/figures"
 BLOCK = re.compile(r"<!-- figures: ([\w-]+) -->\n(?:(?!<!-- figures:).)*?<!-- end -->", re.DOTALL)
-HEADLINE_SECTIONS = ("throughput", "mixes", "scaling")
+HEADLINE_SECTION = "throughput"
 
 
 def write_block(path: Path, name: str, content: str) -> None:
@@ -55,10 +55,10 @@ class Pages:
         parts.append(", ".join(f"`tools/{command}`" for command in record["commands"]))
         write_block(page, name, "\n\n".join(parts))
         write_block(page, "machine", self._machines())
-        if name in HEADLINE_SECTIONS and all(map(self._is_saved, HEADLINE_SECTIONS)):
-            records = [self._load(each) for each in HEADLINE_SECTIONS]
-            text = tables.headline(records[0]["machine"]["cores"], *(each["results"][0] for each in records))
-            write_block(self._root / README, "headline", text)
+        if name == HEADLINE_SECTION:
+            write_block(
+                self._root / README, "headline", tables.headline(record["machine"]["cores"], *record["results"])
+            )
 
     def _machines(self) -> str:
         """Describe each machine that has saved results, and name its sections unless it measured all."""

@@ -30,10 +30,10 @@ SMOKE_CLUSTER = "--requests=500 --rounds=1"
 
 SECTIONS = {
     "throughput": Section(
-        3,
+        13,
         tables.throughput,
-        [f"{COMPARE},redis8 --only=set-1,get-1,set-16,get-16 --rounds=5 --seconds=1.2 --latency-seconds=0.01"],
-        SMOKE_MIXES,
+        ["bench sustained --systems=redis8,kvrocks,node,cluster --etcd"],
+        "--keys=500 --rounds=1 --seconds=0.5",
     ),
     "light-load": Section(
         0.7,

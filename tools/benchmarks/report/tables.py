@@ -7,8 +7,6 @@ from statistics import fmean, median
 from typing import Any
 
 from sim import scale_out, scale_report
-from sim.scale_cluster import ROUND_TRIP_NS
-from sim.scale_workloads import SET
 
 from benchmarks.clients import plot as plot_against_clients
 from benchmarks.common import UNSUPPORTED, markdown_table
@@ -41,15 +39,8 @@ def _table(header: list[str], rows: list[list[Any]]) -> str:
 
 
 def _systems(found: Json) -> dict[str, str]:
-    """The labels of a run of `tools/bench mixes`, with redraft last."""
-    return {name: found["systems"][name] for name in (*RELEASES, *TOPOLOGIES) if name in found["systems"]}
-
-
-def _rate_row(found: Json, workload: str, systems: dict[str, str]) -> list[Any]:
-    row, (title, _, test) = Report.from_json(found).results[workload], WORKLOADS[workload]
-    if test:
-        title = _request_title(*test)
-    return [title, *(row[name].commands_per_s if name in row else UNSUPPORTED for name in systems)]
+    """The labels of a run's systems, with redraft last."""
+    return {name: found["systems"][name] for name in (*RELEASES, "etcd", *TOPOLOGIES) if name in found["systems"]}
 
 
 def _request_title(test: str, depth: int) -> str:
@@ -61,8 +52,14 @@ def _mean_row(title: str, found: Json, ratio: str) -> list[str]:
 
 
 def throughput(found: Json) -> str:
-    systems = _systems(found)
-    rows = [_rate_row(found, workload, systems) for workload in Report.from_json(found).results]
+    return _rates(found, _systems(found))
+
+
+def _rates(found: Json, systems: dict[str, str]) -> str:
+    rows = [
+        [_request_title(*WORKLOADS[test].redis_benchmark), *(row[name] for name in systems)]
+        for test, row in found["commands_per_s"].items()
+    ]
     return _table(["Commands/s", *systems.values()], rows)
 
 
@@ -298,17 +295,13 @@ def moves(found: Json) -> str:
     return f"{table}\n\nThe move changes other slots' p99 from {calm} to {copying} ms."
 
 
-def headline(cores: int, plain: Json, mixed: Json, printed: str) -> str:
-    """The README's summary of the sections `throughput`, `mixes` and `scaling`."""
-    systems = _systems(mixed)
-    rows = [_rate_row(plain, workload, systems) for workload in ("set-1", "get-1", "set-16")]
-    rows.append(_mean_row("Application mixes, relative", mixed, "throughput_ratio"))
-    labels = [f"redraft, {label}" if name in TOPOLOGIES else label for name, label in systems.items()]
-    few, *_, many = (each for each in _scale_results(printed) if each.workload == SET)
+def headline(cores: int, found: Json) -> str:
+    """The README's form of the section `throughput`, with one release of Redis."""
+    labels = {name: f"redraft, {label}" if name in TOPOLOGIES else label for name, label in _systems(found).items()}
+    if "redis8" in labels:
+        del labels[BASELINE]
     return (
-        f"{_table(['Commands/s', *labels], rows)}\n\n"
-        f"Every system fsyncs each write, and all its nodes share {cores} cores with {CONNECTIONS} clients. "
-        "Scaling is simulated, without CPU limits:\n"
-        f"with {ROUND_TRIP_NS // 10**6} ms round trips and equally many clients per node, {many.nodes} nodes complete "
-        f"{many.per_second / few.per_second:.1f} times the SETs of {few.nodes}."
+        f"{_rates(found, labels)}\n\n"
+        "These are sustained rates of real processes, with flushes included. Every system fsyncs each write, and all "
+        f"its nodes share {cores} cores\nwith {CONNECTIONS} clients."
     )
