@@ -131,7 +131,6 @@ decode_state = msgspec.msgpack.Decoder(ReplicationState).decode
 class Needs(enum.IntFlag):
     """What a follower needs to apply some effects, beyond the commands of Redis 7.0."""
 
-    NOTHING = 0
     TRANSLATION = 1
     """They include REDRAFT commands, or others that must be converted or left out for Redis."""
     FIELD_TTLS = 2
