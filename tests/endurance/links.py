@@ -76,7 +76,8 @@ class Links:
         with self._listing_lock:
             if self._listed_pid != pid or self._listed_at < since:
                 self._listed_pid, self._listed_at, self._ports = pid, time.monotonic(), set()
-                for process in (node := psutil.Process(pid), *node.children()):
-                    with suppress(psutil.Error):
-                        self._ports |= {each.laddr.port for each in process.net_connections("tcp4")}
+                with suppress(psutil.NoSuchProcess):  # the run has failed during the partition
+                    for process in (node := psutil.Process(pid), *node.children()):
+                        with suppress(psutil.Error):
+                            self._ports |= {each.laddr.port for each in process.net_connections("tcp4")}
             return self._ports

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import signal
 import time
 import traceback
@@ -49,7 +50,7 @@ class Run:
         self._steps["standby reads"] = [(transfers.audit, self._session(lambda: [STANDBY]))]
         self._samples = Samples(cluster)
         self._faults: list[tuple[float, float]] = []
-        self._stopping = Event()
+        self._stopping, self._has_failed = Event(), False
 
     def _session(self, nodes: Callable[[], list[int]] | None = None) -> Session:
         return Session(self._cluster, Random(self._random.random()), nodes or (lambda: self._cluster.serving))
@@ -101,6 +102,9 @@ class Run:
             thread.start()
         try:
             yield
+        except BaseException:
+            self._has_failed = True
+            raise
         finally:
             self._stopping.set()
         for thread in threads:
@@ -113,7 +117,9 @@ class Run:
             while not self._stopping.wait(random.uniform(0, 2 * mean_pause_seconds)):
                 step()
         except Exception:  # noqa: BLE001  (reported at the end)
-            self._cluster.problems.append(f"at {time.strftime('%X')}: {traceback.format_exc()}")
+            if not self._has_failed:  # or a thousand workers would report the cluster's shutdown
+                self._cluster.problems.append(f"at {time.strftime('%X')}: {traceback.format_exc()}")
+            self._has_failed = True
             self._stopping.set()
 
     def _wait(self, seconds: float) -> None:
@@ -204,6 +210,8 @@ class Run:
             errors = sum((session.errors for _, session in pairs), Counter())
             _log(f"{name}: {len(latencies):,} requests, errors: {dict(errors)}")
             series |= {(name, rule): latencies for rule in (trends.P50, trends.P99)}
+        dump = {f"{subject}: {rule.unit}": samples for (subject, rule), samples in series.items()}
+        (self._cluster.directory / "samples.json").write_text(json.dumps({"faults": self._faults, **dump}))
         found = []
         for (subject, rule), samples in series.items():
             if rule is not trends.DISK:
@@ -212,8 +220,9 @@ class Run:
             found.append(trends.trend(name, rule, samples, began, ended))
         print("By quarter of the run, between faults except for the disks:", *found, sep="\n", flush=True)
         self._cluster.problems += [str(each) for each in found if not each.is_level]
-        blocked = next(each.quarters[-1] for each in found if each.rule is trends.BLOCKED)
-        assert blocked and blocked >= 0.9 * len(workloads.Jobs.ACTIVE), f"only {blocked} workers were blocked"
+        blocked = next(each.quarters[-1] for each in found if each.rule is trends.BLOCKED) or 0
+        if blocked < 0.9 * len(workloads.Jobs.ACTIVE):
+            self._cluster.problems.append(f"only {blocked} workers were blocked")
 
 
 def _log(text: str) -> None:

@@ -71,7 +71,7 @@ class Session:
         """Repeat idempotent commands until they succeed."""
         deadline = time.monotonic() + MAX_OUTAGE_SECONDS
         while not (replies := self.attempt(*commands)[1]):
-            assert time.monotonic() < deadline, f"no success in {MAX_OUTAGE_SECONDS} s for {commands!r:.300}"
+            assert time.monotonic() < deadline, f"no success for {commands!r:.300}; errors so far: {self.errors}"
             time.sleep(0.1)
         return replies
 
