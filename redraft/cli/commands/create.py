@@ -86,7 +86,7 @@ def run(words: list[str]) -> int:
         )
     tls, placed = tls_of(parser, options), min(replicas, len(addresses))
     credentials = create(addresses, options.shards, replicas, credentials_of(options), tls)
-    if options.shards == 1:
+    if options.shards == 1 and (options.replicas or options.json):
         with NodeClient(addresses[0], credentials, tls) as node:
             placed = _replicas_of_one_shard(node, options.replicas, len(addresses))
     if options.json:

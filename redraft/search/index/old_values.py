@@ -15,11 +15,9 @@ from redraft.keyspace.database import Database
 from redraft.values import codec
 from redraft.values.expiring_hash import ExpiringHash
 from redraft.values.hash import Hash
-from redraft.values.pages.paged import Paged
 
 SMALL_BYTES, MAX_VALUE_BYTES = 64 << 10, 64 << 20
-MAX_PAGED_BYTES = 4 << 20
-"""Lower, since a copy reads and decodes every page, where the write and its flush need only a few."""
+"""Copying that much stalls a write. A lower limit would fail cursors that worked in 0.3.0, which held all rows."""
 MAX_BYTES = 256 << 20
 ENTRY_BYTES = 250
 NOT_KEPT = b""
@@ -96,8 +94,7 @@ class OldValues:
             readers = [*self._readers_of(key, after, self._opened)]
             if isinstance(value, Hash) and all(each.fields is not None for each in readers):
                 return _part_of(value, sorted({name for each in readers for name in each.fields or ()}))
-            max_bytes = MAX_PAGED_BYTES if isinstance(value, Paged) else MAX_VALUE_BYTES
-            if size > max_bytes or not any(each.keeps_large for each in readers):
+            if size > MAX_VALUE_BYTES or not any(each.keeps_large for each in readers):
                 return NOT_KEPT
         if type(value) is not Cold:
             return database.record(key)

@@ -204,20 +204,33 @@ def test_where_no_stream_can_follow_a_link_ends_and_a_replica_is_refused():
     ("request_line", "error", "gets_snapshot"),
     [
         ("SYNC", OUTDATED, True),
-        ("PSYNC ? -1", OUTDATED, False),
+        ("PSYNC ? -1", OUTDATED, True),
         ("PSYNC ? -1", NO_LEADER, True),
+        ("PSYNC 0 0", NO_LEADER, True),
+        ("PSYNC RUN_ID 7", NO_LEADER, True),
         (f"PSYNC {'a' * 40} 7", NO_LEADER, False),
         (f"PSYNC {'a' * 40} 7", NO_REPLICAS, True),
     ],
 )
-def test_a_tool_gets_a_snapshot_without_a_stream_unless_it_should_ask_again(request_line, error, gets_snapshot):
+def test_a_tool_gets_a_snapshot_without_a_stream_unless_it_would_lose_its_offset(request_line, error, gets_snapshot):
     cluster = Cluster()
-    sender = cluster.nodes()[0].server.rdb_sender = mock.Mock()
+    sender = (node := cluster.nodes()[0]).server.rdb_sender = mock.Mock()
     (client := cluster.fleet[1].connect()).feed = (received := bytearray()).extend
     with mock.patch.object(StreamSource, "ensure_recording", side_effect=CommandError(error)):
-        client.ask(request_line)
+        client.ask(request_line.replace("RUN_ID", node.run_id))
+        cluster.pass_time(5500)
+    assert (sender.begin.called, b"-NOMASTERLINK" in received) == (gets_snapshot, not gets_snapshot)
+
+
+def test_a_tool_gets_its_stream_after_a_passing_error():
+    cluster = Cluster()
+    (client := cluster.fleet[1].connect()).feed = (received := bytearray()).extend
+    with mock.patch.object(StreamSource, "ensure_recording", side_effect=CommandError(OUTDATED)):
+        client.ask("PSYNC ? -1")
         cluster.pass_time(200)
-    assert (sender.begin.called, received.startswith(b"-NOMASTERLINK")) == (gets_snapshot, not gets_snapshot)
+    assert not received.strip()
+    cluster.until(lambda: b"+FULLRESYNC" in received, 5)
+    assert len(cluster.nodes()[0].replication.replicas.links) == 1
 
 
 def test_a_link_outlasts_its_timeout_while_an_absent_node_may_fill_a_gap(monkeypatch, caplog):

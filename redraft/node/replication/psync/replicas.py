@@ -31,18 +31,10 @@ from redraft.rdb.formats import Feature
 
 log = logging.getLogger("redraft.replication")
 
-ID_BYTES, LEVEL_POLL_MS = 40, 50
+ID_BYTES, POLL_MS = 40, 50
 REFUSAL_MS, REFUSAL_FACTOR = 10_000, 10
 """A refused replica asks every second. The data is examined again only after this time, plus a multiple of how long
 that took."""
-
-
-def _should_ask_again(since: tuple[bytes, int] | None, error: CommandError) -> bool:
-    """Whether a refusal serves a tool better than a snapshot without a stream: its PSYNC will soon succeed, or it has
-    an offset that it may still continue from."""
-    if since is None or error.text == NO_REPLICAS:
-        return False
-    return error.text.startswith("TRYAGAIN") or since[0] != b"?"
 
 
 class Replicas:
@@ -109,12 +101,12 @@ class Replicas:
         try:
             await link.with_newlines(self._ensure_stream())
         except CommandError as error:
-            if PSYNC2 in link.handshake.capabilities or _should_ask_again(since, error):
+            if PSYNC2 in link.handshake.capabilities or (self._is_resumable(since) and error.text != NO_REPLICAS):
                 raise
             send_local()
             log.warning("%s gets only a snapshot: %s", link.session.address, error.text)
             return
-        if since is None or not await self._continues(link, *since):
+        if since is None or not self._is_resumable(since) or not await self._continues(link, *since):
             with closing(self._copies.checkpoint()) as checkpoint:
                 history = await link.with_newlines(self._prepare(link, checkpoint))
                 self.counts.update(sync_full=1, sync_partial_err=int(since is not None and since[0] != b"?"))
@@ -123,16 +115,28 @@ class Replicas:
                 await link.send_snapshot(history, checkpoint)
         await link.stream(self._source.keep_recording)
 
+    def _is_resumable(self, since: tuple[bytes, int] | None) -> bool:
+        """Whether PSYNC's arguments may be those of a stream. A snapshot without one has the run id."""
+        if since is None:
+            return False
+        return len(since[0]) == ID_BYTES and since[0] != self._node.run_id.encode() and since[1] >= 0
+
     async def _ensure_stream(self) -> None:
-        """A node that has just started may not know the feature level yet."""
+        """A node that has just started may not know the feature level yet, and a migration may interfere."""
         node, until_ms = self._node, self._node.monotonic_ms() + TIMEOUT_MS
         while node.table.level < OUTGOING_STREAM:
             if not node.policy.level_wait.should_wait(OUTGOING_STREAM):
                 raise CommandError(NO_REPLICAS)
             if node.monotonic_ms() >= until_ms:
                 raise CommandError(NO_LEADER)
-            await sleep(node, LEVEL_POLL_MS)
-        await self._source.ensure_recording(is_provisional=True)
+            await sleep(node, POLL_MS)
+        while True:
+            try:
+                return await self._source.ensure_recording(is_provisional=True)
+            except CommandError as error:
+                if not error.text.startswith("TRYAGAIN") or node.monotonic_ms() >= until_ms:
+                    raise
+            await sleep(node, POLL_MS)
 
     def _accept(self, link: Link, reply: bytes) -> None:
         if link.is_psync:
@@ -146,8 +150,6 @@ class Replicas:
         return self._node.random.randbytes(ID_BYTES // 2).hex().encode()
 
     async def _continues(self, link: Link, replication_id: bytes, offset: int) -> bool:
-        if len(replication_id) != ID_BYTES or offset < 0:
-            return False
         if takes_new_id := PSYNC2 in link.handshake.capabilities:
             found = await self.histories.maybe_next_mark(replication_id, offset)
         else:

@@ -71,6 +71,7 @@ def batches_of(operations: list[Operation], placement_of: Callable[[int], Placem
     Operations of one kind share it if they depend on the same nodes: their shards have the same leaders and replicas.
     If they all write one key, the same replicas suffice: a failover that delays one of them delays the others anyway.
     A pool spans all shards that would survive the failure of any one node.
+    An operation that `runs_alone` shares no batch.
     """
     if len(operations) < 2:
         return [operations] if operations else []

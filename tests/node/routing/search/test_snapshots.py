@@ -152,9 +152,9 @@ def test_a_write_copies_a_large_value_only_in_part(call, options, price, monkeyp
     assert call.replies()[0][2][-1] == price
 
 
-@pytest.mark.parametrize(("max_bytes", "is_copied"), [(old_values.MAX_PAGED_BYTES, True), (5000, False)])
-def test_a_write_copies_a_paged_value_only_up_to_a_lower_limit(max_bytes, is_copied, monkeypatch):
-    monkeypatch.setattr(old_values, "MAX_PAGED_BYTES", max_bytes)
+@pytest.mark.parametrize(("max_bytes", "is_copied"), [(old_values.MAX_VALUE_BYTES, True), (5000, False)])
+def test_a_write_copies_a_paged_value_for_a_cursor_only_up_to_a_limit(max_bytes, is_copied, monkeypatch):
+    monkeypatch.setattr(old_values, "MAX_VALUE_BYTES", max_bytes)
     with small_sizes():
         call = Caller(search_fleet("one shard", paged_value_size=5000, page_size=512), 1)
         call(CATALOG[0], *[f"HSET item:a{n} price 1" for n in range(10, 70)])
