@@ -5,6 +5,9 @@ redis-py normally strips known error prefixes and retries commands, which hides 
 
 from __future__ import annotations
 
+import socket
+import ssl
+from functools import cache
 from typing import Any
 
 import redis
@@ -27,12 +30,26 @@ BROKEN = (exceptions.ConnectionError, exceptions.TimeoutError, OSError)
 """The exceptions that indicate a broken connection."""
 
 
+@cache
+def _tls_context(ca: str, certificate: str, key: str) -> ssl.SSLContext:
+    context = ssl.create_default_context(cafile=ca)
+    context.load_cert_chain(certificate, key)
+    return context
+
+
+class _TlsConnection(redis.SSLConnection):
+    """Shares its context, since making one costs more than a handshake."""
+
+    def _wrap_socket_with_ssl(self, sock: socket.socket) -> ssl.SSLSocket:
+        return _tls_context(self.ca_certs, self.certfile, self.keyfile).wrap_socket(sock, server_hostname=self.host)
+
+
 class Client:
     """A connection that sends pipelines and reads their replies in order."""
 
     def __init__(self, host: str, port: int, timeout: float, *, ssl: bool = False, **options: Any) -> None:
         """Connect. Raises one of BROKEN."""
-        self._connection = (redis.SSLConnection if ssl else redis.Connection)(
+        self._connection = (_TlsConnection if ssl else redis.Connection)(
             host=host, port=port, socket_timeout=timeout, socket_connect_timeout=timeout, retry=Retry(NoBackoff(), 0),
             **options,
         )  # fmt: skip

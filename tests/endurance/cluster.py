@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 import time
@@ -59,7 +58,6 @@ class Cluster(ExitStack):
         """Those that stopped nodes have logged. A small disk limits how far the archiver may lag."""
         self._authority = Authority(directory / "tls")
         self.client_options = {**self._authority.client_options(), "password": PASSWORD}
-        os.environ["SSL_CERT_FILE"] = str(self._authority.path)  # or each connection would load the system's CAs
         self._configuration, self._gateway_configuration = directory / "redraft.conf", directory / "gateway.conf"
         self._configuration.write_text(f"{CONFIGURATION}{MEMBER_CONFIGURATION}value-cache-size {cache_mb}mb\n")
         self._gateway_configuration.write_text(CONFIGURATION)
