@@ -51,7 +51,7 @@ class Client:
         """Connect. Raises one of BROKEN."""
         self._connection = (_TlsConnection if ssl else redis.Connection)(
             host=host, port=port, socket_timeout=timeout, socket_connect_timeout=timeout, retry=Retry(NoBackoff(), 0),
-            **options,
+            driver_info=None, **options,  # redis-py would look up its own version in the file system each time
         )  # fmt: skip
         try:
             self._connection.connect()
