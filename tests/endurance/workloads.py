@@ -78,7 +78,7 @@ class Jobs(Workload):
 
     PINS_CONNECTIONS = True
     WAITING, ACTIVE = "app:waiting", tuple(f"app:active:{each}" for each in range(1000))
-    BLOCK_SECONDS = 60, 180
+    BLOCK_SECONDS = 120, 480
     ADD = "redis.call('HSET', 'app:job:' .. ARGV[1], 'data', ARGV[2]) return redis.call('LPUSH', KEYS[1], ARGV[1])"
     FINISH = """local id = redis.call('RPOP', KEYS[1])
         if not id then return false end

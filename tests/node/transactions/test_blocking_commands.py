@@ -724,6 +724,16 @@ def test_a_push_passes_a_crowd_that_has_long_waited_for_its_first_tries(monkeypa
     assert len(shards(fleet)[0].keyspace.waiters) < 60, "most of the crowd is still arriving"
 
 
+def test_a_leader_that_regains_its_lease_wakes_no_placeholder():
+    fleet = sharded_fleet()
+    block(fleet, f"BLPOP {A} {B} 0")
+    with mock.patch.object(fleet[1].node.transactions.waits, "on_wake") as on_wake:
+        with prepared(fleet, "MULTI", f"SET {{{A}}}other 1", f"SET {C} 1", "EXEC"):
+            fleet[1].node.shards[0].leadership.became_ready.emit()
+        fleet.pass_time(3000)
+    assert not on_wake.called
+
+
 def test_a_node_whose_try_is_slow_keeps_its_placeholders_for_longer():
     fleet = sharded_fleet()
     block(fleet, f"BLPOP {A} {B} 0", 3)

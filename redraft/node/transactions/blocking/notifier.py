@@ -55,6 +55,7 @@ class Notifier:
         """How long ago each placeholder was woken, by token. Counted in ticks, so a stall of this node adds little."""
         self._removals = Throttle(node.scheduler, REMOVALS_PER_TICK)
         self._has_timer = False
+        self._ready_term = 0
         shard_ctx.blocking.placeholder_woken.subscribe(self._on_woken)
         shard_ctx.blocking.placeholder_registered.subscribe(self._on_answered)
         shard_ctx.blocking.sealing.subscribe(self._on_sealing)
@@ -82,6 +83,9 @@ class Notifier:
             self._recheck(partial(self._wake_remaining, node), self._shard.raft.last_index)
 
     def _on_ready(self) -> None:
+        if self._ready_term == self._shard.raft.term:
+            return  # it has only regained its lease, which a busy leader does often
+        self._ready_term = self._shard.raft.term
         for node in sorted({each.header.coordinator for each in self._shard.keyspace.ledger.all_prepared()}):
             self._recheck(partial(self._wake_remaining, node), self._shard.applied.index, self._prepared_ids())
 
