@@ -588,6 +588,19 @@ def test_moves_to_many_destinations_share_their_placeholder_and_transactions(fle
     assert not has_waiters(fleet)
 
 
+def test_moves_restore_their_placeholders_together_whatever_their_destinations():
+    fleet, own = sharded_fleet("remote"), [f"{{{(B, C, D)[number % 3]}}}{number}" for number in range(12)]
+    clients = [block(fleet, f"BRPOPLPUSH {A} {each} 0", 2 + number % 2) for number, each in enumerate(own)]
+    transactions, locks = fleet[2].node.transactions, []
+    batches, want = transactions.statistics.batches, LockSet.want
+    with mock.patch.object(LockSet, "want", lambda self, shards: locks.append(shards) or want(self, shards)):
+        transactions.waits.on_link_lost(fleet[1].node.id)
+        fleet.pass_time(200)
+    assert (locks, transactions.statistics.batches - batches) == ([{0}], 1)
+    run(fleet, f"LPUSH {A} {' '.join(own)}")
+    assert [each.replies() for each in clients] == [[each.encode()] for each in own]
+
+
 def test_an_unavailable_destination_fails_only_its_own_move():
     fleet = sharded_fleet("remote")
     failing, *others = block_together(fleet, [f"BRPOPLPUSH {A} {each} 0" for each in (C, B, D, B2)])

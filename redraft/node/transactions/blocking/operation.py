@@ -59,8 +59,11 @@ class TryOperation(Operation):
         ahead: WaitGroup | None,
         node: NodeId,
         on_end: Callable[[TryOperation], None],
+        *,
+        only_restores: bool,
     ) -> None:
-        """A new group joins the one `ahead` if no other waiter stands between them."""
+        """A new group joins the one `ahead` if no other waiter stands between them. A try that `only_restores`
+        placeholders locks no destination, so that those of a crowd need only the source's shard and share a batch."""
         super().__init__(session)
         self.is_speculative = True
         self.declares_no_writes = not changes_data(group.command)
@@ -73,7 +76,7 @@ class TryOperation(Operation):
         self._node = node
         self._on_end = on_end
         self._expected, group.supply = min(group.supply, MAX_WAITS), 0
-        moves = islice(group.waits, self._expected or 1) if group.call.has_destination else ()
+        moves = islice(group.waits, self._expected or int(not only_restores)) if group.call.has_destination else ()
         self._destinations = {wait: wait.call.destination for wait in moves}
         """Those that it locks. They are fixed here, since `plan` may be called again while the locks are held."""
         self.max_added, self.may_add_more = len(self._destinations), False

@@ -174,7 +174,10 @@ class CrossShardWaits:
     def _try(self, group: WaitGroup, *, is_urgent: bool = False, only_first_key: bool = False) -> None:
         if not isinstance(operation := group.operation, TryOperation):
             ahead = None if group.began_ms else self._latest.get(group.signature)
-            group.operation = operation = TryOperation(self._session, group, ahead, self._node.id, self._on_tried)
+            only_restores = group.began_ms > 0 and not is_urgent
+            group.operation = operation = TryOperation(
+                self._session, group, ahead, self._node.id, self._on_tried, only_restores=only_restores
+            )
             operation.only_first_key = only_first_key
             if not is_urgent:
                 self._tries.run(partial(self._admission.add, operation))
