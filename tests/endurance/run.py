@@ -66,8 +66,11 @@ class Run:
         cluster.follow()
         _log("the standby has its copy")
         with self._load():
-            self._inject_faults(began := time.monotonic(), seconds)
-            self._report(began, time.monotonic())
+            began = time.monotonic()
+            try:
+                self._inject_faults(began, seconds)
+            finally:
+                self._report(began, time.monotonic())
         self._verify("the cluster")
         cluster.check_replicas()
         _log("the replicas are equal")
@@ -220,7 +223,7 @@ class Run:
             found.append(trends.trend(name, rule, samples, began, ended))
         print("By quarter of the run, between faults except for the disks:", *found, sep="\n", flush=True)
         self._cluster.problems += [str(each) for each in found if not each.is_level]
-        blocked = next(each.quarters[-1] for each in found if each.rule is trends.BLOCKED) or 0
+        blocked = next((each.quarters[-1] for each in found if each.rule is trends.BLOCKED), 0) or 0
         if blocked < 0.9 * len(workloads.Jobs.ACTIVE):
             self._cluster.problems.append(f"only {blocked} workers were blocked")
 
