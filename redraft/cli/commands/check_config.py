@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib.util
 import os
 from collections.abc import Iterator
 from pathlib import Path
@@ -56,6 +57,8 @@ def report(settings: Settings) -> None:
         print(f"{name} has no effect: {reason}")
     for warning in settings.durability_warnings():
         print(f"warning: {warning}")
+    if settings.archive_log.startswith("s3://") and importlib.util.find_spec("boto3") is None:
+        print("warning: archive-log fails for s3:// without boto3: pip install boto3")
     if required := settings.required_followers:
         print(
             f"warning: min-replicas-to-write {required} refuses writes to a shard with fewer than {required + 1}"

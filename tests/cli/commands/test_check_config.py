@@ -38,6 +38,14 @@ def test_a_start_that_would_fail_is_reported(
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.parametrize("has_boto3", [True, False])
+def test_a_bucket_without_boto3_is_a_warning(redraft, tmp_path, monkeypatch, has_boto3):
+    if not has_boto3:
+        monkeypatch.setitem(sys.modules, "boto3", None)
+    result = redraft("server", "--dir", tmp_path, "--archive-log", "s3://bucket/prefix", "--check-config")
+    assert (result.status, "pip install boto3" in result.out) == (0, not has_boto3)
+
+
 @pytest.mark.parametrize("mode", ["always", "everysec", "no"])
 def test_lower_durability_is_a_warning(redraft: Callable[..., Any], tmp_path: Path, mode: str) -> None:
     result = redraft("server", "--dir", tmp_path, "--appendfsync", mode, "--check-config")
