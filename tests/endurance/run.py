@@ -72,9 +72,9 @@ class Run:
             finally:
                 self._report(began, time.monotonic())
         self._verify("the cluster")
+        cluster.detach_standby()
         cluster.check_replicas()
         _log("the replicas are equal")
-        cluster.detach_standby()
         self._verify("the standby", STANDBY)
         cluster.restore()
         _log(f"restored from an archive with {cluster.archive_gaps} gaps")

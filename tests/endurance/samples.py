@@ -42,7 +42,7 @@ class Samples:
         self._add_cpu("clients", psutil.Process())
         self._add_cpu("links", psutil.Process(self._cluster.links.pid))
         began = time.thread_time()
-        sorted({str(each): [each] for each in range(5000)})
+        sorted({str(each): each for each in range(5000)})  # few containers, which would start a garbage collection
         self._add("machine", trends.SPEED, (time.thread_time() - began) * 1e6)
 
     def _add_cpu(self, subject: int | str, process: psutil.Process) -> None:
