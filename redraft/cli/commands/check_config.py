@@ -12,6 +12,7 @@ from redraft.acl.user import DEFAULT_USER
 from redraft.cli.commands.local import check_directory_mode
 from redraft.cli.commands.processes import check as check_processes
 from redraft.commands.table import CommandTable
+from redraft.config.archive_location import BucketUrl, parse_location
 from redraft.config.settings import Settings
 from redraft.errors import EXIT_USAGE, UserError
 from redraft.node.commands.all import TABLE
@@ -57,7 +58,8 @@ def report(settings: Settings) -> None:
         print(f"{name} has no effect: {reason}")
     for warning in settings.durability_warnings():
         print(f"warning: {warning}")
-    if settings.archive_log.startswith("s3://") and importlib.util.find_spec("boto3") is None:
+    has_bucket = settings.archive_log and isinstance(parse_location(settings.archive_log), BucketUrl)
+    if has_bucket and importlib.util.find_spec("boto3") is None:
         print("warning: archive-log fails for s3:// without boto3: pip install boto3")
     if required := settings.required_followers:
         print(

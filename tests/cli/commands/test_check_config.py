@@ -42,7 +42,7 @@ def test_a_start_that_would_fail_is_reported(
 def test_a_bucket_without_boto3_is_a_warning(redraft, tmp_path, monkeypatch, has_boto3):
     if not has_boto3:
         monkeypatch.setitem(sys.modules, "boto3", None)
-    result = redraft("server", "--dir", tmp_path, "--archive-log", "s3://bucket/prefix", "--check-config")
+    result = redraft("server", "--dir", tmp_path, "--archive-log", "S3://bucket/prefix", "--check-config")
     assert (result.status, "pip install boto3" in result.out) == (0, not has_boto3)
 
 

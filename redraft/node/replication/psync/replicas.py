@@ -116,7 +116,7 @@ class Replicas:
         await link.stream(self._source.keep_recording)
 
     def _is_resumable(self, since: tuple[bytes, int] | None) -> bool:
-        """Whether PSYNC's arguments may be those of a stream. A snapshot without one has the run id."""
+        """Whether PSYNC's arguments may be those of a stream. A snapshot without one has this node's run id."""
         if since is None:
             return False
         return len(since[0]) == ID_BYTES and since[0] != self._node.run_id.encode() and since[1] >= 0

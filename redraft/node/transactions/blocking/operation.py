@@ -63,7 +63,8 @@ class TryOperation(Operation):
         only_restores: bool,
     ) -> None:
         """A new group joins the one `ahead` if no other waiter stands between them. A try that `only_restores`
-        placeholders locks no destination, so that those of a crowd need only the source's shard and share a batch."""
+        placeholders locks a destination only for an expected element, so that the tries of a crowd need only the
+        source's shard and share a batch."""
         super().__init__(session)
         self.is_speculative = True
         self.declares_no_writes = not changes_data(group.command)
