@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import time
 from collections import defaultdict
@@ -18,6 +19,16 @@ MB = 1 << 20
 REPORT_SECONDS, TIMEOUT_SECONDS = 10, 5
 
 
+def count_descriptors(pid: int) -> int:
+    """Those of table files count only once these are deleted. RocksDB keeps a bounded number open, and reaches it long
+    after a restart if few values are read."""
+    count = 0
+    for each in os.listdir(directory := f"/proc/{pid}/fd"):
+        with suppress(FileNotFoundError):
+            count += not os.readlink(f"{directory}/{each}").endswith(".sst")
+    return count
+
+
 class Samples:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -32,10 +43,10 @@ class Samples:
     def take_usage(self) -> None:
         """Sample what the kernel knows, which a sick node cannot delay."""
         for node, server in list(self._cluster.servers.items()):
-            with suppress(psutil.NoSuchProcess):
+            with suppress(psutil.NoSuchProcess, FileNotFoundError):
                 process = psutil.Process(server.process.pid)
                 self._add(node, trends.MEMORY, process.memory_info().rss / MB)
-                self._add(node, trends.DESCRIPTORS, process.num_fds())
+                self._add(node, trends.DESCRIPTORS, count_descriptors(process.pid))
                 self._add_cpu(node, process)
             if node not in GATEWAYS:
                 self._add(node, trends.DISK, shutil.disk_usage(self._cluster.disk(node)).used / MB)

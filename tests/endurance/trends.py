@@ -23,7 +23,7 @@ DESCRIPTORS = Rule("median descriptors", median, 1, 20)
 LAG = Rule("median lag, ms", median, 1.3, 200)
 BLOCKED = Rule("median blocked", median, 1, inf)
 CPU = Rule("mean CPU, %", mean, 1, inf)
-SPEED = Rule("fixed loop, µs", median, 1, inf)
+SPEED = Rule("fixed loop, µs", mean, 1, inf)
 """These three are only reported. The last two tell a slower machine from more work."""
 P50 = Rule("p50, ms", median, 1.3, 2)
 P99 = Rule("p99, ms", lambda values: sorted(values)[len(values) * 99 // 100], 2, 20)
