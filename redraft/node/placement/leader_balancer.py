@@ -97,7 +97,8 @@ class LeaderBalancer:
         raft = shard_ctx.shard.raft
         preferred = self.preferred_leaders().get(shard_ctx.shard.group, raft.id)
         is_building = preferred in self._node.network.index_builds.peers(shard_ctx.shard.group)
-        if preferred == raft.id or is_building or self._is_unfit(preferred):
+        is_skewed = self._node.network.clock_offsets.is_peer_skewed(preferred)
+        if preferred == raft.id or is_building or is_skewed or self._is_unfit(preferred):
             return
         if not any(
             transferee == preferred and match >= raft.commit_index
@@ -109,13 +110,12 @@ class LeaderBalancer:
             shard_ctx.leadership.transfer_leadership(raft, preferred)
 
     def _is_unfit(self, peer: NodeId) -> bool:
-        """Whether a peer is slow, or lacks disk space or a correct clock."""
-        node = self._node
-        is_skewed = node.network.clock_offsets.is_peer_skewed(peer)
-        return is_skewed or peer in node.disk.full_nodes or peer in self._slow_nodes.causes
+        """Whether a peer is slow, or lacks disk space."""
+        return peer in self._node.disk.full_nodes or peer in self._slow_nodes.causes
 
     def _resign_all(self, faster: list[NodeId]) -> None:
-        """Transfer the groups that this node leads to faster nodes. A group that has none is not woken."""
+        """Transfer the groups that this node leads to faster nodes. A group that has none is not woken. A skewed clock
+        is no obstacle: it delays no request, and its node passes the shard on if another can take it."""
         node = self._node
         avoided = {peer for peer in node.config.metadata.nodes if peer not in faster or self._is_unfit(peer)}
         if node.shards[0].shard.raft.leader is not None:

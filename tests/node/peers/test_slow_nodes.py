@@ -88,6 +88,20 @@ def test_a_slow_node_spreads_its_groups_over_the_others_and_gets_its_shards_back
     assert probes(fleet) == probed
 
 
+@pytest.mark.parametrize(("offsets_ms", "possible"), [((5000, -5000), {2, 3}), ((5000, 0), {3}), ((0, 5000), {2})])
+def test_a_node_with_a_skewed_clock_leads_if_the_only_other_choice_is_slow(offsets_ms, possible, caplog):
+    fleet = cluster(3)
+    for node, offset_ms in zip((2, 3), offsets_ms, strict=True):
+        fleet[node].clock.wall_ms += offset_ms
+    wait(fleet, 5)
+    set_disks(fleet, 1000, 1, 1)
+    wait(fleet, 10)
+    assert {*leaders(fleet)[1:]} <= possible
+    caplog.clear()
+    wait(fleet, 20)
+    assert "transferring leadership" not in caplog.text
+
+
 @pytest.mark.parametrize("delays_ms", [(1000, 1000, 1000), (1000, 500, 400), (1000, 1000, 1), (29, 0, 0)])
 def test_no_leader_moves_without_a_much_faster_majority(delays_ms):
     fleet = cluster(3)
