@@ -114,10 +114,11 @@ class LeaderBalancer:
         return peer in self._node.disk.full_nodes or peer in self._slow_nodes.causes
 
     def _resign_all(self, faster: list[NodeId]) -> None:
-        """Transfer the groups that this node leads to faster nodes. A group that has none is not woken. A skewed clock
-        is no obstacle: it delays no request, and its node passes the shard on if another can take it."""
+        """Transfer the groups that this node leads to faster nodes. A group that has none is not woken. A node with a
+        skewed clock is the last choice, but a better leader than this one."""
         node = self._node
         avoided = {peer for peer in node.config.metadata.nodes if peer not in faster or self._is_unfit(peer)}
+        with_skewed = avoided.union(filter(node.network.clock_offsets.is_peer_skewed, faster))
         if node.shards[0].shard.raft.leader is not None:
             self._resigned_term = node.shards[0].shard.raft.term
         for shard_ctx in node.shards:
@@ -125,7 +126,8 @@ class LeaderBalancer:
             if raft.leader is not None and not avoided.issuperset(raft.conf.voters):
                 shard_ctx.activate()
                 shard_ctx.leadership.resign(
-                    avoided, self.preferred_leaders(node.id).get(shard_ctx.shard.group, NO_NODE)
+                    avoided if with_skewed.issuperset(raft.conf.voters) else with_skewed,
+                    self.preferred_leaders(node.id).get(shard_ctx.shard.group, NO_NODE),
                 )
         node.shards[0].leadership.resign(avoided)  # the metadata group, if this node leads no shard
 

@@ -354,12 +354,12 @@ class Leadership:
             self._transfer_to_correct_clock(walls.ticked_ns)
 
     def _transfer_to_correct_clock(self, now_ns: int) -> None:
-        """Transfer leadership to a node with a synchronized clock, if there is one that is not slow."""
-        raft, slow = self._shard.raft, self._node.network.slow_nodes.causes
+        """Transfer leadership to a node with a synchronized clock, if there is one that is neither slow nor full."""
+        raft, unfit = self._shard.raft, {*self._node.network.slow_nodes.causes, *self._node.disk.full_nodes}
         right = [
             (match, transferee)
             for match, transferee in self.transfer_candidates(raft)
-            if self._wall_clocks.is_peer_synchronized(transferee) and transferee not in slow
+            if self._wall_clocks.is_peer_synchronized(transferee) and transferee not in unfit
         ]
         if not right or raft.leader is None or self.is_transferring():
             return

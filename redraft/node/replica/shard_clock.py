@@ -20,7 +20,7 @@ the replicated clock is behind, stopping all nodes and restarting them removes t
 
 A node with a skewed wall clock avoids leading: it transfers leadership to an up-to-date voter with a good clock, and
 campaigns later than others. The skew does no harm while it leads, but its clock could become the only known one.
-So it is still preferred to a slow node.
+It is still preferred to a node that is slow or has a full disk.
 """
 
 from __future__ import annotations

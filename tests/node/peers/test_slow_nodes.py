@@ -102,6 +102,19 @@ def test_a_node_with_a_skewed_clock_leads_if_the_only_other_choice_is_slow(offse
     assert "transferring leadership" not in caplog.text
 
 
+@pytest.mark.parametrize("skewed", [2, 3])
+def test_the_only_shard_returns_although_a_peer_has_a_skewed_clock(skewed):
+    fleet = cluster(1)
+    fleet[skewed].clock.wall_ms += 5000
+    wait(fleet, 5)
+    set_disks(fleet, 1000, 1, 1)
+    wait(fleet, 10)
+    assert leaders(fleet)[1] == 5 - skewed
+    set_disks(fleet, 1, 1, 1)
+    wait(fleet, 32)
+    assert leaders(fleet)[1] == 1
+
+
 @pytest.mark.parametrize("delays_ms", [(1000, 1000, 1000), (1000, 500, 400), (1000, 1000, 1), (29, 0, 0)])
 def test_no_leader_moves_without_a_much_faster_majority(delays_ms):
     fleet = cluster(3)

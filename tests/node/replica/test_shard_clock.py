@@ -7,6 +7,7 @@ import logging
 import pytest
 
 from redraft.ids import NodeId
+from redraft.node.loop.disk_quota import DiskQuota
 from redraft.node.peers.inbound import IncomingLink
 from redraft.node.transport.messages import ClockReport
 from redraft.node.transport.outbox import Frame, decode_frame
@@ -411,6 +412,15 @@ def test_a_first_leader_uses_its_own_clock_if_older_peers_report_none(fleet: Fle
 
 
 # A node whose clock is wrong.
+
+
+@pytest.mark.parametrize(("full", "leader"), [({2}, 3), ({3}, 2), ({2, 3}, 1)])
+def test_a_leader_with_a_skewed_clock_does_not_transfer_to_a_full_disk(settled, monkeypatch, full, leader):
+    monkeypatch.setattr(settled[1].node.disk, "full_nodes", frozenset(full))
+    monkeypatch.setattr(DiskQuota, "_update_quotas", lambda *_: None)
+    wall(settled, 1, 1500)
+    settled.pass_time(3500)
+    assert settled.leader() == leader
 
 
 def test_a_leader_with_a_skewed_clock_warns_and_transfers_leadership(
