@@ -9,6 +9,7 @@ from redraft.cluster.metadata_group import MetadataGroup
 from redraft.commands.table import CommandTable
 from redraft.common.clock import Clock
 from redraft.config.settings import Settings
+from redraft.ids import NodeId
 from redraft.node.base.events import Event
 from redraft.node.base.jobs import Jobs
 from redraft.node.base.slot_map import SlotMap
@@ -177,6 +178,15 @@ class NodeCore(NodeState[S_co]):
         self.inquiries = OutcomeInquiries(self, self.network.queries, self.network.liveness, self.registry.timers)
         self.retries = RetryLimit(self, registry.timers)
         self.report_barrier = ReportBarrier(self, registry)
+
+    def is_unfit_to_lead(self, peer: NodeId) -> bool:
+        """Whether a peer is slow, or lacks disk space."""
+        return peer in self.disk.full_nodes or peer in self.network.slow_nodes.causes
+
+    def successors_with_correct_clocks(self) -> set[NodeId]:
+        """The peers to which this node transfers its shards while its own wall clock is skewed."""
+        synchronized = filter(self.network.clock_offsets.is_peer_synchronized, self.peers.linked_to())
+        return {peer for peer in synchronized if not self.is_unfit_to_lead(peer)}
 
     def on_mode_changed(self) -> None:
         """Update `fast_path` after loading has ended, or a pause or a monitor has started or ended."""

@@ -15,10 +15,10 @@ SICK_MUTATIONS = (
         ("node/shards/context.py", "if self._timeouts.tick():", "if False:"),
     ), scenario="hung-sole-replica"),
     Mutation("slow-node-keeps-leading", "a slow node keeps its leaderships", (
-        ("node/placement/leader_balancer.py", "self._slow_nodes.found_slow.subscribe(self._resign_all)", "pass"),
+        ("node/placement/leader_balancer.py", "node.network.slow_nodes.found_slow.subscribe(self._resign_all)", "pass"),
     ), scenario="slow-leader"),
     Mutation("slow-node-is-preferred", "the balancer gives a shard back to a node that is still slow", (
-        ("node/placement/leader_balancer.py", " or peer in self._slow_nodes.causes", ""),
+        ("node/core.py", " or peer in self.network.slow_nodes.causes", ""),
     ), scenario="slow-leader"),
     Mutation("slow-without-majority", "a node counts as slow although most others are no faster", (
         ("node/peers/slow_nodes.py", "is_quorum(self._node.config.raft.conf, self.faster)", "self.faster"),

@@ -129,12 +129,19 @@ class Quiescence:
             node.awake = [each for each in node.awake if not (each.shard_index and each.is_quiesced)]
         self._try_quiesce_first()
         self._try_quiesce_metadata()
-        for shard_ctx in node.shards[1:] if node.network.clock_offsets.is_skewed else ():
-            if shard_ctx.shard.raft.leader is not None and not shard_ctx.shard.raft.is_alone:
-                shard_ctx.activate()  # only a ticking shard notices the skew and transfers leadership (`shard_clock`)
-                node.ticking[shard_ctx] = None
+        if node.network.clock_offsets.is_skewed and (successors := node.successors_with_correct_clocks()):
+            self._wake_for_transfer(successors)
         if self._heard_at and node.raft_ticks - min(self._heard_at.values()) > self._election_ticks():
             self._detect_silent_peers()
+
+    def _wake_for_transfer(self, successors: set[NodeId]) -> None:
+        """Wake the shards that this node leads and one of `successors` could lead, since only a ticking shard notices
+        that the clock is skewed (`Leadership.check_wall_clock`)."""
+        for shard_ctx in self._node.shards[1:]:
+            raft = shard_ctx.shard.raft
+            if raft.leader is not None and not successors.isdisjoint(raft.conf.voters):
+                shard_ctx.activate()
+                self._node.ticking[shard_ctx] = None
 
     def _threshold_ticks(self) -> int:
         if (count := len(self._node.awake)) > self.many_awake:

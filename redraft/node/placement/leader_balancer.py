@@ -52,11 +52,10 @@ class LeaderBalancer:
         """When this node became each shard's leader or last attempted a transfer."""
         self._preferred_leaders: tuple[int, dict[NodeId, dict[GroupId, NodeId]]] = (0, {})
         """Cache: the metadata version, and the preferred leaders for each excluded node."""
-        self._slow_nodes = node.network.slow_nodes
         self._resigned_term = Term(0)
         """The term in which this node last gave up the first shard because it was slow."""
-        self._slow_nodes.found_slow.subscribe(self._resign_all)
-        self._slow_nodes.recovered.subscribe(self._take_back)
+        node.network.slow_nodes.found_slow.subscribe(self._resign_all)
+        node.network.slow_nodes.recovered.subscribe(self._take_back)
 
     def add_shard(self, shard_ctx: ShardContext) -> None:
         """Follow a shard's leader."""
@@ -98,7 +97,7 @@ class LeaderBalancer:
         preferred = self.preferred_leaders().get(shard_ctx.shard.group, raft.id)
         is_building = preferred in self._node.network.index_builds.peers(shard_ctx.shard.group)
         is_skewed = self._node.network.clock_offsets.is_peer_skewed(preferred)
-        if preferred == raft.id or is_building or is_skewed or self._is_unfit(preferred):
+        if preferred == raft.id or is_building or is_skewed or self._node.is_unfit_to_lead(preferred):
             return
         if not any(
             transferee == preferred and match >= raft.commit_index
@@ -109,15 +108,11 @@ class LeaderBalancer:
         with suppress(RaftError):
             shard_ctx.leadership.transfer_leadership(raft, preferred)
 
-    def _is_unfit(self, peer: NodeId) -> bool:
-        """Whether a peer is slow, or lacks disk space."""
-        return peer in self._node.disk.full_nodes or peer in self._slow_nodes.causes
-
     def _resign_all(self, faster: list[NodeId]) -> None:
         """Transfer the groups that this node leads to faster nodes. A group that has none is not woken. A node with a
         skewed clock is the last choice, but a better leader than this one."""
         node = self._node
-        avoided = {peer for peer in node.config.metadata.nodes if peer not in faster or self._is_unfit(peer)}
+        avoided = {peer for peer in node.config.metadata.nodes if peer not in faster or node.is_unfit_to_lead(peer)}
         with_skewed = avoided.union(filter(node.network.clock_offsets.is_peer_skewed, faster))
         if node.shards[0].shard.raft.leader is not None:
             self._resigned_term = node.shards[0].shard.raft.term

@@ -355,17 +355,14 @@ class Leadership:
 
     def _transfer_to_correct_clock(self, now_ns: int) -> None:
         """Transfer leadership to a node with a synchronized clock, if there is one that is neither slow nor full."""
-        raft, unfit = self._shard.raft, {*self._node.network.slow_nodes.causes, *self._node.disk.full_nodes}
-        right = [
-            (match, transferee)
-            for match, transferee in self.transfer_candidates(raft)
-            if self._wall_clocks.is_peer_synchronized(transferee) and transferee not in unfit
-        ]
-        if not right or raft.leader is None or self.is_transferring():
+        raft, successors = self._shard.raft, self._node.successors_with_correct_clocks()
+        if successors.isdisjoint(raft.conf.voters) or self.is_transferring():
+            return
+        transferee = next((peer for _, peer in self.transfer_candidates(raft) if peer in successors), NO_NODE)
+        if transferee == NO_NODE:
             return
         self._hands_over_ns = now_ns + self._again_ns
         self._again_ns = min(2 * self._again_ns, MAX_AGAIN_NS)
-        transferee = right[0][1]
         log.warning("this node's wall clock is skewed; transferring leadership to node %d", transferee)
         try:
             self.transfer_leadership(raft, transferee)

@@ -100,6 +100,10 @@ def test_a_node_with_a_skewed_clock_leads_if_the_only_other_choice_is_slow(offse
     caplog.clear()
     wait(fleet, 20)
     assert "transferring leadership" not in caplog.text
+    assert all(shard.is_quiesced for world in fleet.worlds.values() for shard in world.node.shards[1:])
+    set_disks(fleet, 1, 1, 1)
+    wait(fleet, 40)
+    assert {*leaders(fleet)[1:]} <= {1, *(node for node in (2, 3) if not offsets_ms[node - 2])}
 
 
 @pytest.mark.parametrize("skewed", [2, 3])
