@@ -185,7 +185,8 @@ class NodeCore(NodeState[S_co]):
 
     def successors_with_correct_clocks(self) -> set[NodeId]:
         """The peers to which this node transfers its shards while its own wall clock is skewed."""
-        synchronized = filter(self.network.clock_offsets.is_peer_synchronized, self.peers.linked_to())
+        reachable = filter(self.network.members.is_reachable, self.peers.linked_to())
+        synchronized = filter(self.network.clock_offsets.is_peer_synchronized, reachable)
         return {peer for peer in synchronized if not self.is_unfit_to_lead(peer)}
 
     def on_mode_changed(self) -> None:

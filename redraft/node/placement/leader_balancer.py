@@ -109,11 +109,10 @@ class LeaderBalancer:
             shard_ctx.leadership.transfer_leadership(raft, preferred)
 
     def _resign_all(self, faster: list[NodeId]) -> None:
-        """Transfer the groups that this node leads to faster nodes. A group that has none is not woken. A node with a
-        skewed clock is the last choice, but a better leader than this one."""
+        """Transfer the groups that this node leads to faster nodes, even to those with skewed clocks. A group that has
+        none is not woken."""
         node = self._node
         avoided = {peer for peer in node.config.metadata.nodes if peer not in faster or node.is_unfit_to_lead(peer)}
-        with_skewed = avoided.union(filter(node.network.clock_offsets.is_peer_skewed, faster))
         if node.shards[0].shard.raft.leader is not None:
             self._resigned_term = node.shards[0].shard.raft.term
         for shard_ctx in node.shards:
@@ -121,13 +120,14 @@ class LeaderBalancer:
             if raft.leader is not None and not avoided.issuperset(raft.conf.voters):
                 shard_ctx.activate()
                 shard_ctx.leadership.resign(
-                    avoided if with_skewed.issuperset(raft.conf.voters) else with_skewed,
-                    self.preferred_leaders(node.id).get(shard_ctx.shard.group, NO_NODE),
+                    avoided, self.preferred_leaders(node.id).get(shard_ctx.shard.group, NO_NODE)
                 )
         node.shards[0].leadership.resign(avoided)  # the metadata group, if this node leads no shard
 
     def _take_back(self) -> None:
-        """Ask for a cluster's only shard, unless its leader has changed again."""
+        """Ask for a cluster's only shard, unless its leader has changed again or this node's clock is skewed."""
         node, shard = self._node, self._node.shards[0].shard
-        if not node.is_sharded() and self._resigned_term and shard.raft.term == self._resigned_term + 1:
+        if node.is_sharded() or node.network.clock_offsets.is_skewed:
+            return
+        if self._resigned_term and shard.raft.term == self._resigned_term + 1:
             node.network.queries.tell(HAND_OVER, shard.group, [shard.raft.leader_id])

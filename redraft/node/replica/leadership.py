@@ -248,7 +248,7 @@ class Leadership:
 
     def resign(self, avoiding: Collection[NodeId] = (), preferring: NodeId = NO_NODE) -> None:
         """Transfer this shard and the metadata group, if this node leads them, to the best candidate."""
-        if preferring in self._node.network.index_builds.peers(self._shard.group):
+        if any(self._drawbacks(preferring)):
             preferring = NO_NODE
         for raft in (self._shard.raft, self._node.config.raft):
             if candidates := [peer for _, peer in self.transfer_candidates(raft) if peer not in avoiding]:
@@ -257,8 +257,8 @@ class Leadership:
 
     def transfer_candidates(self, raft: RaftNode) -> list[tuple[int, NodeId]]:
         """The candidates for a leadership transfer, as (match index, id): the most up-to-date first, and nodes that
-        are slow or building a search index last. Members that are leaving the group or the cluster are excluded,
-        because they would transfer it back."""
+        have `_drawbacks` last. Members that are leaving the group or the cluster are excluded, because they would
+        transfer it back."""
         leader = raft.leader
         if leader is None:
             return []
@@ -277,9 +277,13 @@ class Leadership:
             and node not in raft.amnesiac_peers
             and self._peers.linked(node)
         ]
-        slow = self._node.network.slow_nodes.causes
-        building = self._node.network.index_builds.peers(self._shard.group)
-        return sorted(candidates, key=lambda each: (each[1] not in slow, each[1] not in building, each), reverse=True)
+        return sorted(sorted(candidates, reverse=True), key=lambda each: self._drawbacks(each[1]))
+
+    def _drawbacks(self, peer: NodeId) -> tuple[bool, bool, bool]:
+        """Whether a peer is slow, has a skewed clock, or is building a search index; the worst first."""
+        network = self._node.network
+        is_building = peer in network.index_builds.peers(self._shard.group)
+        return peer in network.slow_nodes.causes, self._wall_clocks.is_peer_skewed(peer), is_building
 
     def _on_leader_changed(self, before: NodeId, term: Term) -> None:
         self.changed.emit()

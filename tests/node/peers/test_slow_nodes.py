@@ -106,9 +106,47 @@ def test_a_node_with_a_skewed_clock_leads_if_the_only_other_choice_is_slow(offse
     assert {*leaders(fleet)[1:]} <= {1, *(node for node in (2, 3) if not offsets_ms[node - 2])}
 
 
-@pytest.mark.parametrize("skewed", [2, 3])
-def test_the_only_shard_returns_although_a_peer_has_a_skewed_clock(skewed):
+def test_a_node_with_a_skewed_clock_takes_the_shards_that_no_other_can(monkeypatch):
+    fleet = cluster(6)
+    fleet[2].clock.wall_ms += 5000
+    wait(fleet, 5)
+    led = [raft for raft in [*fleet[1].node.rafts.values()][1:] if raft.leader is not None]
+    for raft in led:
+        monkeypatch.setattr(raft, "amnesiac_peers", {3})
+    set_disks(fleet, 1000, 1, 1)
+    wait(fleet, 10)
+    assert len(led) > 1 and not any(raft.leader for raft in led)
+
+
+def test_a_skewed_leader_lets_its_shards_quiesce_if_the_only_fit_peer_is_silent(monkeypatch):
+    fleet = cluster(3)
+    wait(fleet, 13)
+    node = fleet[2].node
+    monkeypatch.setattr(node.network.slow_nodes, "causes", {1: DISK})
+    monkeypatch.setattr(node.network.members, "is_reachable", lambda peer: peer != 3)
+    before = terms(fleet)
+    fleet[2].clock.wall_ms += 5000
+    wait(fleet, 5)
+    assert node.network.clock_offsets.is_skewed and 2 in leaders(fleet)[2:]
+    assert terms(fleet) == before and all(shard.is_quiesced for shard in node.shards[1:])
+
+
+def test_a_node_that_recovers_with_a_skewed_clock_does_not_ask_for_the_only_shard():
     fleet = cluster(1)
+    set_disks(fleet, 1000, 1, 1)
+    wait(fleet, 10)
+    before = terms(fleet)
+    fleet[1].clock.wall_ms += 5000
+    set_disks(fleet, 1, 1, 1)
+    wait(fleet, 32)
+    assert (slow(fleet), terms(fleet)) == ({}, before)
+
+
+@pytest.mark.parametrize("is_deferred", [False, True])
+@pytest.mark.parametrize("skewed", [2, 3])
+def test_the_only_shard_returns_although_a_peer_has_a_skewed_clock(skewed, is_deferred, monkeypatch):
+    fleet = cluster(1)
+    monkeypatch.setattr(fleet[1].node.shards[0].leadership, "_delays_transfer", lambda: is_deferred)
     fleet[skewed].clock.wall_ms += 5000
     wait(fleet, 5)
     set_disks(fleet, 1000, 1, 1)
