@@ -279,11 +279,15 @@ class Leadership:
         ]
         return sorted(sorted(candidates, reverse=True), key=lambda each: self._drawbacks(each[1]))
 
-    def _drawbacks(self, peer: NodeId) -> tuple[bool, bool, bool]:
-        """Whether a peer is slow, has a skewed clock, or is building a search index; the worst first."""
+    def _drawbacks(self, peer: NodeId) -> tuple[bool, ...]:
+        """The reasons to prefer another leader to a peer, the worst first."""
         network = self._node.network
-        is_building = peer in network.index_builds.peers(self._shard.group)
-        return peer in network.slow_nodes.causes, self._wall_clocks.is_peer_skewed(peer), is_building
+        return (
+            not network.members.is_reachable(peer),
+            self._node.is_unfit_to_lead(peer),
+            self._wall_clocks.is_peer_skewed(peer),
+            peer in network.index_builds.peers(self._shard.group),
+        )
 
     def _on_leader_changed(self, before: NodeId, term: Term) -> None:
         self.changed.emit()

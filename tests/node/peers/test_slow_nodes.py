@@ -131,6 +131,20 @@ def test_a_skewed_leader_lets_its_shards_quiesce_if_the_only_fit_peer_is_silent(
     assert terms(fleet) == before and all(shard.is_quiesced for shard in node.shards[1:])
 
 
+@pytest.mark.parametrize("fault", ["silent", "full"])
+def test_a_node_with_a_skewed_clock_is_a_better_candidate_than_a_silent_or_full_one(fault, monkeypatch):
+    fleet = cluster(1)
+    fleet[2].clock.wall_ms += 5000
+    wait(fleet, 5)
+    node, first = fleet[1].node, fleet[1].node.shards[0]
+    assert [peer for _, peer in first.leadership.transfer_candidates(first.shard.raft)] == [3, 2]
+    if fault == "silent":
+        monkeypatch.setattr(node.network.members, "is_reachable", lambda peer: peer != 3)
+    else:
+        monkeypatch.setattr(node.disk, "full_nodes", frozenset({3}))
+    assert [peer for _, peer in first.leadership.transfer_candidates(first.shard.raft)] == [2, 3]
+
+
 def test_a_node_that_recovers_with_a_skewed_clock_does_not_ask_for_the_only_shard():
     fleet = cluster(1)
     set_disks(fleet, 1000, 1, 1)
