@@ -95,9 +95,7 @@ class LeaderBalancer:
         """Transfer a shard to its preferred leader, if that node has caught up and is fit to lead."""
         raft = shard_ctx.shard.raft
         preferred = self.preferred_leaders().get(shard_ctx.shard.group, raft.id)
-        is_building = preferred in self._node.network.index_builds.peers(shard_ctx.shard.group)
-        is_skewed = self._node.network.clock_offsets.is_peer_skewed(preferred)
-        if preferred == raft.id or is_building or is_skewed or self._node.is_unfit_to_lead(preferred):
+        if preferred == raft.id or any(shard_ctx.leadership.drawbacks(preferred)):
             return
         if not any(
             transferee == preferred and match >= raft.commit_index

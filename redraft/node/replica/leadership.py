@@ -248,7 +248,7 @@ class Leadership:
 
     def resign(self, avoiding: Collection[NodeId] = (), preferring: NodeId = NO_NODE) -> None:
         """Transfer this shard and the metadata group, if this node leads them, to the best candidate."""
-        if any(self._drawbacks(preferring)):
+        if any(self.drawbacks(preferring)):
             preferring = NO_NODE
         for raft in (self._shard.raft, self._node.config.raft):
             if candidates := [peer for _, peer in self.transfer_candidates(raft) if peer not in avoiding]:
@@ -257,7 +257,7 @@ class Leadership:
 
     def transfer_candidates(self, raft: RaftNode) -> list[tuple[int, NodeId]]:
         """The candidates for a leadership transfer, as (match index, id): the most up-to-date first, and nodes that
-        have `_drawbacks` last. Members that are leaving the group or the cluster are excluded, because they would
+        have `drawbacks` last. Members that are leaving the group or the cluster are excluded, because they would
         transfer it back."""
         leader = raft.leader
         if leader is None:
@@ -277,9 +277,9 @@ class Leadership:
             and node not in raft.amnesiac_peers
             and self._peers.linked(node)
         ]
-        return sorted(sorted(candidates, reverse=True), key=lambda each: self._drawbacks(each[1]))
+        return sorted(sorted(candidates, reverse=True), key=lambda each: self.drawbacks(each[1]))
 
-    def _drawbacks(self, peer: NodeId) -> tuple[bool, ...]:
+    def drawbacks(self, peer: NodeId) -> tuple[bool, ...]:
         """The reasons to prefer another leader to a peer, the worst first."""
         network = self._node.network
         return (

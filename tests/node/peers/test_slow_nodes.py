@@ -115,7 +115,8 @@ def test_a_node_with_a_skewed_clock_takes_the_shards_that_no_other_can(monkeypat
         monkeypatch.setattr(raft, "amnesiac_peers", {3})
     set_disks(fleet, 1000, 1, 1)
     wait(fleet, 10)
-    assert len(led) > 1 and not any(raft.leader for raft in led)
+    assert len(led) > 1
+    assert not any(raft.leader for raft in led)
 
 
 def test_a_skewed_leader_lets_its_shards_quiesce_if_the_only_fit_peer_is_silent(monkeypatch):
@@ -127,8 +128,10 @@ def test_a_skewed_leader_lets_its_shards_quiesce_if_the_only_fit_peer_is_silent(
     before = terms(fleet)
     fleet[2].clock.wall_ms += 5000
     wait(fleet, 5)
-    assert node.network.clock_offsets.is_skewed and 2 in leaders(fleet)[2:]
-    assert terms(fleet) == before and all(shard.is_quiesced for shard in node.shards[1:])
+    assert node.network.clock_offsets.is_skewed
+    assert 2 in leaders(fleet)[2:]
+    assert terms(fleet) == before
+    assert all(shard.is_quiesced for shard in node.shards[1:])
 
 
 @pytest.mark.parametrize("fault", ["silent", "full"])
@@ -143,6 +146,25 @@ def test_a_node_with_a_skewed_clock_is_a_better_candidate_than_a_silent_or_full_
     else:
         monkeypatch.setattr(node.disk, "full_nodes", frozenset({3}))
     assert [peer for _, peer in first.leadership.transfer_candidates(first.shard.raft)] == [2, 3]
+
+
+def test_the_balancer_does_not_transfer_to_a_silent_node_that_has_caught_up(monkeypatch):
+    fleet = cluster(3)
+    wait(fleet, 13)
+    before = leaders(fleet)
+    node = fleet[1].node
+    moved = next(shard for shard in fleet[3].node.shards if shard.shard.raft.leader is not None)
+    moved.activate()
+    moved.leadership.transfer_leadership(moved.shard.raft, 1)
+    wait(fleet, 2)
+    displaced = leaders(fleet)
+    assert 3 not in displaced[1:]
+    with monkeypatch.context() as patch:
+        patch.setattr(node.network.members, "is_reachable", lambda peer: peer != 3)
+        wait(fleet, 25)
+        assert leaders(fleet) == displaced
+    wait(fleet, 12)
+    assert leaders(fleet) == before
 
 
 def test_a_node_that_recovers_with_a_skewed_clock_does_not_ask_for_the_only_shard():
