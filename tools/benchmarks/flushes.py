@@ -6,6 +6,8 @@ The same traffic then runs open loop at half that rate, with latency counted fro
 The default thresholds would flush about once a minute at this rate, so BGSAVE starts a flush --interval seconds after
 the previous one ends. 300,000 keys are overwritten beforehand, which makes the first flush nearly as large as those
 thresholds allow. Latency is reported for all requests and for those that were due during a flush.
+
+An idle process measures the pauses of the machine itself, which can dominate the tail on a virtual machine.
 """
 
 from __future__ import annotations
@@ -32,6 +34,7 @@ from benchmarks.common import (
     write_json,
 )
 from benchmarks.load import Latency, LoadError, Pool, bulk_load, closed_loop, encode, open_loop
+from benchmarks.pauses import describe_pauses, machine_pauses
 from benchmarks.systems import TOPOLOGIES, System, info, running
 from benchmarks.workloads import Traffic, set_strings
 from support.processes import Connection
@@ -71,11 +74,12 @@ def measure(system: System, options: argparse.Namespace) -> dict[str, Any]:
         bulk_load(system.port, set_strings(range(0, options.keys, max(1, options.keys // DIRTY_KEYS))[:DIRTY_KEYS]))
         flushes_before = int(info(system.port, "storage")["flushes"])
         stop = Event()
-        flusher = executor.submit(flush_until, stop, system, options.interval)
-        try:
-            samples = open_loop(pool, requests, rate, options.seconds)
-        finally:
-            stop.set()
+        with machine_pauses() as pauses_ms:
+            flusher = executor.submit(flush_until, stop, system, options.interval)
+            try:
+                samples = open_loop(pool, requests, rate, options.seconds)
+            finally:
+                stop.set()
         periods = flusher.result()
     during = [latency for due, latency in samples if any(start <= due <= end for start, end in periods)]
     return {
@@ -85,6 +89,7 @@ def measure(system: System, options: argparse.Namespace) -> dict[str, Any]:
         "offered_requests_per_s": rate,
         "flushes": int(info(system.port, "storage")["flushes"]) - flushes_before,
         "flush_seconds": sum(end - start for start, end in periods),
+        "machine_pauses_ms": pauses_ms,
         "latency": {
             "all": Latency.of(latency for _, latency in samples)._asdict(),
             "flushing": Latency.of(during)._asdict(),
@@ -116,4 +121,5 @@ def main(argv: list[str]) -> None:
     )
     rows = [[name, *(f"{round(value, 1):,}" for value in row.values())] for name, row in result["latency"].items()]
     print(markdown_table(["Period", "Requests", "p50 (ms)", "p99 (ms)", "p99.9 (ms)", "Maximum (ms)"], rows))
+    print(f"\n{describe_pauses(result['machine_pauses_ms'])}")
     write_json(options.json, result)

@@ -13,6 +13,7 @@ from benchmarks.common import UNSUPPORTED, markdown_table
 from benchmarks.heavy import REDIS, REDRAFT, worst_cases
 from benchmarks.load import CONNECTIONS
 from benchmarks.mixes_report import Report
+from benchmarks.pauses import describe_pauses
 from benchmarks.systems import BASELINE, RELEASES, TOPOLOGIES
 from benchmarks.workloads import WORKLOADS
 
@@ -125,7 +126,8 @@ def tail_latency(found: Json) -> str:
 
 def flushes(found: Json) -> str:
     periods = found["latency"]
-    return _distributions(_at_rate(found), {"Overall": periods["all"], "During flushes": periods["flushing"]})
+    table = _distributions(_at_rate(found), {"Overall": periods["all"], "During flushes": periods["flushing"]})
+    return f"{table}\n\n{describe_pauses(found['machine_pauses_ms'])}"
 
 
 def clients(found: list[Json]) -> str:
