@@ -1,4 +1,4 @@
-"""Detects pauses of the whole machine, such as a hypervisor causes, which would otherwise look like a server's stalls."""
+"""Detects pauses of the whole machine, as by a hypervisor, which would otherwise look like a server's stalls."""
 
 from __future__ import annotations
 

@@ -8,6 +8,7 @@ from itertools import product
 from typing import Any
 
 from sim.backup_cuts import check_cut
+from sim.events import MS
 from sim.invariants import require
 from sim.scenarios.driver import (
     COMMITTED,
@@ -23,6 +24,7 @@ from sim.scenarios.driver import (
 )
 from sim.scenarios.operations import KEYED, pipeline, script, transaction, undeclared, whole_shards
 from sim.scripted_client import Command
+from sim.transaction_round import in_multi
 
 STEPS = (("Lock", COORDINATOR, 2), GRANTED, PREPARED, ("Vote", 2, COORDINATOR), COMMITTED)
 Kind = Callable[..., list[Command]]
@@ -144,3 +146,20 @@ def contended_cuts(driver: Driver) -> None:
         for request in writes:
             request.result(PROMPT_NS)
     expect(driver.call(3, "MGET", *keys), [b"%d" % (3 * rounds)] * 3, "a preempted update is lost")
+
+
+def turn_without_lease(driver: Driver) -> None:
+    """A command keeps its place in the lock queue while its leader confirms its leadership over slow links."""
+    first, second, third = driver.keys(*SHARDS)
+    driver.call(1, "CONFIG", "SET", "max-clock-drift", driver.cluster.settings["election_timeout"])
+    driver.run(TIMEOUT_NS // MS)
+    driver.cluster.network.slow = {(1, node): 400 * MS for node in NODES[1:]}
+    driver.run(TIMEOUT_NS // MS)
+    holder = driver.send(1, ("MSET", first, 1, second, 1))
+    with driver.holding(("Granted", 2, 1)):
+        command = driver.send(1, ("INCR", first))
+        driver.cluster.run_until(lambda: bool(driver.machines[1].node.shards[0].locks.contended), TIMEOUT_NS, "no turn")
+        later = driver.send(3, *in_multi([("INCRBY", first, 10), ("DEL", third)]))
+        driver.run(50)
+    holder.result()
+    expect((command.result(), later.result()[0]), (2, 12), "a later transaction overtakes a command")

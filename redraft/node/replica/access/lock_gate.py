@@ -7,10 +7,10 @@ Sessions that wait for the same keys share a turn, so the lock table's work does
 from __future__ import annotations
 
 import enum
-from collections.abc import Hashable, Iterator
+from collections.abc import Container, Hashable, Iterator
 from contextlib import suppress
 from functools import partial
-from itertools import chain, filterfalse
+from itertools import chain
 
 from redraft.commands import parse
 from redraft.commands.command import Command, Kind, Role
@@ -246,11 +246,15 @@ class LockGate:
         if self._shareable.get(name := _name(turn)) is turn:
             del self._shareable[name]
 
-    def prune(self) -> None:
-        """Forget the sessions whose turns have ended unused, as when their slots have moved."""
-        for turn in [*filterfalse(self._locks.is_queued, self._members)]:
-            for session in self._members.pop(turn):
-                del self._turns[session]
+    def tick(self, held: Container[int]) -> None:
+        """Forget the sessions whose turns have ended unused, as when their slots have moved. `held` has the ids of
+        those that wait for a read permit. Without a lease that takes a round trip, so their turns are renewed."""
+        for turn, members in [*self._members.items()]:
+            if not self._locks.is_queued(turn):
+                for session in self._members.pop(turn):
+                    del self._turns[session]
+            elif turn.ready_ticks and any(session.id in held for session in members):
+                turn.ready_ticks = 0
 
 
 def _name(turn: Turn) -> Hashable:
