@@ -7,6 +7,8 @@ from unittest import mock
 import pytest
 
 from redraft.keyspace.key_set import KeySet
+from redraft.node.replica.locks.starvation import LEASE_TICKS
+from redraft.node.replica.locks.table import MAX_TURN_TICKS, Turn
 from redraft.node.transactions import execution
 from support.cross_shard import A, B, C, D, key_in, sharded_fleet
 from support.fleet import say
@@ -228,3 +230,21 @@ def test_a_multi_key_command_behind_a_lock_does_not_delay_other_keys():
     fleet.pass_time(1500)
     say(fleet, fleet[1].connect(), f"MSET {B} 1 {B2} 1 {A} 1")
     assert say(fleet, fleet[1].connect(), f"MSET {B2} 1 {A} 1") == [b"OK"]
+
+
+def test_a_starved_command_holds_back_pushes_for_as_long_as_its_turn_is_renewed():
+    fleet = sharded_fleet()
+    fleet[2].connect().ask(f"BLPOP {A} {B} 0")
+    fleet.pass_time(200)
+    locks, queue = fleet[1].node.shards[0].locks, {(0, A.encode())}
+    locks.enqueue(turn := Turn(KeySet(writes={*queue}), lambda: None))
+    locks.tick(lambda _: True, 100)
+    for _ in range(2 * LEASE_TICKS):
+        turn.ready_ticks = 0
+        locks.tick(lambda _: True, 100)
+        locks.step()
+        assert locks.is_wanted(KeySet(writes=queue))
+    for _ in range(MAX_TURN_TICKS + LEASE_TICKS):
+        locks.tick(lambda _: True, 100)
+    locks.step()
+    assert not locks.is_wanted(KeySet(writes=queue))

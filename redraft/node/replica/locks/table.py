@@ -333,10 +333,11 @@ class LockTable:
                 turn.ready_ticks += 1
                 if turn.ready_ticks > MAX_TURN_TICKS:
                     del self._queue[turn]
+                    continue
             elif turn.may_fail and turn.queued_ticks > max_ticks:
                 turn.ready_ticks, turn.has_timed_out = 0, True
                 turn.on_ready()
-            elif is_late(turn.queued_ticks) and not self._waits_for_fault(turn.keys):
+            if is_late(turn.queued_ticks) and not (turn.has_timed_out or self._waits_for_fault(turn.keys)):
                 self._starved.renew(turn, turn.keys, turn.queued_ticks)
 
     def _waits_for_fault(self, keys: KeySet) -> bool:
