@@ -5,7 +5,7 @@ from __future__ import annotations
 import multiprocessing
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from multiprocessing.connection import Connection
 
 MIN_PAUSE_MS = 20
@@ -13,15 +13,18 @@ MIN_PAUSE_MS = 20
 POLL_SECONDS = 0.005
 
 
-def _watch(parent: Connection) -> None:
-    """Sleep in short steps until told to stop, and then send the durations of the long ones."""
-    steps, last, is_stopped = [], time.monotonic(), False
+def _watch(parent: Connection, other_end: Connection) -> None:
+    """Sleep in short steps until told to stop, and then send the delays of the long ones."""
+    other_end.close()  # so that the parent's exit ends this process
+    pauses, last, is_stopped = [], time.monotonic(), False
     parent.send("ready")
     while not is_stopped:
         is_stopped = parent.poll(POLL_SECONDS)
         before, last = last, time.monotonic()
-        steps.append((last - before - POLL_SECONDS) * 1000)
-    parent.send([step for step in steps if step >= MIN_PAUSE_MS])
+        if (last - before) * 1000 >= MIN_PAUSE_MS:
+            pauses.append((last - before - POLL_SECONDS) * 1000)
+    with suppress(BrokenPipeError):
+        parent.send(pauses)
 
 
 @contextmanager
@@ -30,7 +33,7 @@ def machine_pauses() -> Iterator[list[float]]:
     pauses: list[float] = []
     context = multiprocessing.get_context("fork")
     watcher, parent = context.Pipe()
-    process = context.Process(target=_watch, args=(parent,))
+    process = context.Process(target=_watch, args=(parent, watcher))
     process.start()
     parent.close()
     try:
