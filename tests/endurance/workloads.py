@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from functools import partial
 from itertools import count
 
@@ -79,6 +79,8 @@ class Jobs(Workload):
     PINS_CONNECTIONS = True
     WAITING, ACTIVE = "app:waiting", tuple(f"app:active:{each}" for each in range(1000))
     BLOCK_SECONDS = 120, 480
+    MAX_BACKOFF_SECONDS = 16
+    """Without a backoff, the TLS handshakes of a sick node's workers take the CPU that all nodes share."""
     ADD = "redis.call('HSET', 'app:job:' .. ARGV[1], 'data', ARGV[2]) return redis.call('LPUSH', KEYS[1], ARGV[1])"
     FINISH = """local id = redis.call('RPOP', KEYS[1])
         if not id then return false end
@@ -89,8 +91,8 @@ class Jobs(Workload):
     def __init__(self) -> None:
         self._added = 0
         self._finished: list[int] = []
-        self._in_doubt: set[str] = set()
-        """The lists whose last BLMOVE failed, and may still take a job."""
+        self._failures: Counter[str] = Counter()
+        """How many BLMOVEs to each list have failed in a row. The last one may still take a job."""
         self.steps = [self._add, *(partial(self._work, active) for active in self.ACTIVE)]
 
     def _add(self, session: Session) -> None:
@@ -101,9 +103,11 @@ class Jobs(Workload):
     def _work(self, active: str, session: Session) -> None:
         seconds = session.random.randint(*self.BLOCK_SECONDS)
         _, replies = session.attempt(["BLMOVE", self.WAITING, active, "RIGHT", "LEFT", seconds], blocks_seconds=seconds)
-        if replies == [None] and active not in self._in_doubt:
+        if replies == [None] and not self._failures[active]:
             return
-        (self._in_doubt.discard if replies else self._in_doubt.add)(active)
+        failures = self._failures[active] = 0 if replies else self._failures[active] + 1
+        if failures > 1:
+            time.sleep(session.random.uniform(0, min(2**failures, self.MAX_BACKOFF_SECONDS)))
         while job := session.once("EVAL", self.FINISH, 1, active):
             assert job[1] == payload(int(job[0]))[:200], f"job {job[0]} has lost its data"
             self._finished.append(int(job[0]))
