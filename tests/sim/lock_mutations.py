@@ -98,6 +98,10 @@ LOCK_MUTATIONS = (
              (LOCK_SET, "claim.is_preempted = True", "pass")),
     directed("cuts-keep-priority", "two cuts keep the locks that the other needs", "contended-cuts",
              (LOCK_SET, "self._keeps_order = True", "pass")),
+    directed("cut-waits-in-line", "a cut delays all keys while it waits behind a busy key's queue", "cut-overtakes",
+             (TABLE, "self._overtake(request)", "pass")),
+    directed("every-cut-overtakes", "overlapping cuts starve the other requests", "cut-overtakes",
+             (TABLE, "isinstance(each, KeyLock) and each.has_priority", "False")),
     # Blocked commands.
     directed("linked-keys-not-locked", "a push serves a BLMOVE whose destination is locked", "linked-keys",
              ("node/replica/locks/waiter_keys.py", "return self._links.reach(keys)", "return keys")),

@@ -95,15 +95,22 @@ inline hold(t, s) { ADD(holders[s], t); CHECK(exclusion, !(RIVALS(t, s) & holder
 
 #define T (_pid / SHARDS)
 #define S (_pid % SHARDS)
+#define MAY_ARRIVE (HAS(missing[T] & ~lost, S) && !HAS(queued[S], T) && !parked[T] && \
+                    (!HAS(yielded[T], S) || !LACKS_LOWER(T, S) || BUG_ASK_AGAIN_AT_ONCE))
+
+inline arrive() { ADD(queued[S], T); REMOVE(yielded[T], S); j = EVERYONE | RIVALS(T, S); review(S, j) }
+
 active [PARTS] proctype part() {
 end:
     do
-    :: d_step {  /* The request arrives. */
-        HAS(missing[T] & ~lost, S) && !HAS(queued[S], T) && !parked[T] &&
-        (!HAS(yielded[T], S) || !LACKS_LOWER(T, S) || BUG_ASK_AGAIN_AT_ONCE) ->
-        earlier[_pid] = queued[S] & RIVALS(T, S); ADD(queued[S], T); REMOVE(yielded[T], S);
-        j = EVERYONE | RIVALS(T, S); review(S, j)
+    :: d_step { MAY_ARRIVE -> earlier[_pid] = queued[S] & RIVALS(T, S); arrive() }
+#if CUT
+    :: d_step {  /* A cut goes first. It need not, since a push may overtake it in turn. */
+        MAY_ARRIVE && HAS(CUTS, T) && !((queued[S] | holders[S]) & CUTS) ->
+        EACH(u, TXNS) { WHEN(HAS(queued[S] & RIVALS(T, S), u), ADD(earlier[AT(u, S)], T)) }
+        arrive()
     }
+#endif
     :: d_step {  /* It is granted. */
         HAS(queued[S], T) && !HAS(lost, S) && !(holders[S] & (BUG_LOCK_WHOLE_SHARD -> 15 : RIVALS(T, S))) &&
         (!(earlier[_pid] & WAITING(S)) || BUG_NO_ARRIVAL_ORDER || BUG_WRITE_PASSES_QUEUE && ROW(ORDINARY, T)) ->

@@ -15,6 +15,7 @@ from redraft.node.transactions.blocking.notifier import Notifier
 from redraft.node.transactions.blocking.operation import MAX_WAITS
 from redraft.node.transactions.commit.lock_set import LockSet
 from redraft.node.transactions.participant.participant import Participant
+from redraft.node.transport.transaction_messages import Wake
 from redraft.slots import key_slot
 from support.cross_shard import LAYOUTS, A, B, C, D, key_in, prepared, sharded_fleet
 from support.fleet import RAFT_TICK_MS, Fleet, say
@@ -599,6 +600,24 @@ def test_moves_restore_their_placeholders_together_whatever_their_destinations()
     assert (locks, transactions.statistics.batches - batches) == ([{0}], 1)
     run(fleet, f"LPUSH {A} {' '.join(own)}")
     assert [each.replies() for each in clients] == [[each.encode()] for each in own]
+
+
+@pytest.mark.parametrize("during_try", [False, True])
+def test_an_old_wake_up_makes_no_restoring_move_lock_a_destination(during_try):
+    fleet = sharded_fleet("remote")
+    clients = block_together(fleet, [f"BRPOPLPUSH {A} {each} 0" for each in (B, C, D)], 2)
+    waits, leader, locks, want = fleet[2].node.transactions.waits, fleet[1].node.id, [], LockSet.want
+    (token,) = waits._groups
+    with mock.patch.object(LockSet, "want", lambda self, shards: locks.append(shards) or want(self, shards)):
+        if during_try:
+            waits.on_link_lost(leader)
+        waits.on_wake(Wake(1, token, supply=1, is_removed=not during_try))
+        fleet.pass_time(200)
+        waits.on_link_lost(leader)
+        fleet.pass_time(200)
+    assert locks == [{0}, {0}]
+    run(fleet, f"LPUSH {A} 1 2 3")
+    assert [each.replies() for each in clients] == [[b"1"], [b"2"], [b"3"]]
 
 
 def test_an_unavailable_destination_fails_only_its_own_move():

@@ -148,6 +148,26 @@ def contended_cuts(driver: Driver) -> None:
     expect(driver.call(3, "MGET", *keys), [b"%d" % (3 * rounds)] * 3, "a preempted update is lost")
 
 
+def cut_overtakes(driver: Driver) -> None:
+    """A cut does not wait for the queue of a busy key. A second cut does, or overlapping ones would starve it."""
+    first, second = driver.keys(1, 2)
+    shard = driver.machines[1].node.shards[0].shard
+    holder = driver.send(COORDINATOR, ("MSET", first, 1, second, 1))
+    with driver.holding(PREPARED):
+        requests = []
+        for node, command in (1, ("DEL", first)), (2, ("REDRAFT", "CUT")), (3, ("REDRAFT", "CUT")):
+            requests.append(driver.send(node, command))
+            driver.run(30)
+    for value in b"1", None:
+        driver.cluster.run_until(
+            lambda value=value: shard.keyspace.database(0).peek(first.encode()) == value, PROMPT_NS, "a write is late"
+        )
+    deleted_at = shard.applied.index
+    holder.result()
+    earlier, later = (dict(each.result(PROMPT_NS)[1])[1] for each in requests[1:])
+    require(earlier < deleted_at <= later, f"cuts at {earlier} and {later} around a waiting write at {deleted_at}")
+
+
 def turn_without_lease(driver: Driver) -> None:
     """A command keeps its place in the lock queue while its leader confirms its leadership over slow links."""
     first, second, third = driver.keys(*SHARDS)

@@ -32,6 +32,7 @@ SCENARIOS = {
         Scenario(availability.stalled_holder),
         Scenario(availability.hot_keys),
         Scenario(availability.contended_cuts),
+        Scenario(availability.cut_overtakes),
         Scenario(availability.turn_without_lease, (0, 3)),
         Scenario(sickness.hung_follower, (0,)),
         Scenario(sickness.hung_leader, (0, 3)),

@@ -134,6 +134,7 @@ class TryOperation(Operation):
         group = self.group
         self.stale_shards |= group.stale_shards  # the locks cover whatever has caused these wake-ups
         group.stale_shards.clear()
+        group.supply = 0  # the run finds it out; a later try that only restores placeholders must expect nothing
         for index, key in enumerate(group.call.keys):
             self._layout.setdefault(execution.shard_of(key), []).append(index)
         replies = {}

@@ -156,7 +156,8 @@ class CrossShardWaits:
         shard = shard_index_of(message.group)
         if (group := self._groups.get(message.token)) is not None:
             group.stale_shards.add(shard)
-            group.supply = max(group.supply, message.supply)
+            if not message.is_removed:  # a node's evicted placeholders are not all first in line
+                group.supply = max(group.supply, message.supply)
             self._try(group, is_urgent=group.call.consumes and not message.is_removed)
         elif shard < len(self._node.shards):
             self._withdraw(shard, message.token)

@@ -109,6 +109,7 @@ class Branches:
             request.feeds_waiter,
             request.is_read_only,
             request.max_added,
+            request.has_priority,
         )
         if INDEXES in lock.keys.reads or INDEXES in lock.keys.writes:
             self._node.routing_needed.emit()  # only then do scripts check the locks of keys that they do not declare
@@ -157,7 +158,7 @@ class Branches:
             self._report_contention()
 
     def _report_contention(self) -> None:
-        preempts = any(branch.request.has_priority and not lock.is_blocked for lock, branch in self.waiting.items())
+        preempts = any(lock.has_priority and not lock.is_blocked for lock in self.waiting)
         for branch in self.by_ticket.values():
             if branch.submit is None and branch.queued is None:
                 is_new = branch.contention is None or (preempts and not branch.contention.preempts)
