@@ -105,7 +105,7 @@ end:
     do
     :: d_step { MAY_ARRIVE -> earlier[_pid] = queued[S] & RIVALS(T, S); arrive() }
 #if CUT
-    :: d_step {  /* A cut goes first. It need not, since a push may overtake it in turn. */
+    :: d_step {  /* A cut may go first. The plain arrival covers the cases in which it does not. */
         MAY_ARRIVE && HAS(CUTS, T) && !((queued[S] | holders[S]) & CUTS) ->
         EACH(u, TXNS) { WHEN(HAS(queued[S] & RIVALS(T, S), u), ADD(earlier[AT(u, S)], T)) }
         arrive()

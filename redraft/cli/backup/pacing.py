@@ -21,12 +21,10 @@ class CutPacer:
 
     @contextmanager
     def attempt(self) -> Iterator[bool]:
-        """Yield whether a cut is due, and if so time it. One that fails or times out has delayed writes too."""
+        """Yield whether a cut is due, and if so time it."""
         may_cut = (began := self._clock()) >= self._due
-        try:
-            yield may_cut
-        finally:
-            if may_cut:
-                earlier, self._last_seconds = self._last_seconds, self._clock() - began
-                if (seconds := min(earlier, self._last_seconds)) > QUICK_SECONDS:
-                    self._due = self._clock() + min(seconds / MAX_SHARE - seconds, MAX_PAUSE_SECONDS)
+        yield may_cut
+        if may_cut:
+            earlier, self._last_seconds = self._last_seconds, self._clock() - began
+            if (seconds := min(earlier, self._last_seconds)) > QUICK_SECONDS:
+                self._due = self._clock() + min(seconds / MAX_SHARE - seconds, MAX_PAUSE_SECONDS)

@@ -248,7 +248,7 @@ class Contended(LockMessage, frozen=True):
     """Another request is waiting for this lock."""
 
     preempts: bool = False
-    """Whether a request with priority is waiting in this shard, possibly behind that one."""
+    """Whether a request for the whole shard, which preempts this lock, is waiting, possibly behind that one."""
 
 
 class Renewed(LockMessage, frozen=True):

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import time
-from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
 from redraft.cli.backup.objects import Directory, InUseError, StoreError
-from redraft.cli.backup.source import NoCheckpointError
 from support.backup_fakes import Archiver, FakeCluster, MemoryObjects, restored, verified
 
 
@@ -43,22 +41,6 @@ def test_slow_cuts_are_spaced_while_the_logs_are_still_copied(cut_seconds: float
         assert restored(archiver.store) == states[-1]
     assert (len(states), archiver.gaps, archiver.trouble) == (cuts, [], "")
     assert restored(archiver.settle().store) == cluster.state()
-
-
-def test_cuts_that_time_out_are_spaced_too() -> None:
-    def cut(polled):
-        began.append(archiver._seconds)
-        archiver._seconds += 10
-        raise NoCheckpointError("timed out", polled.indexes)
-
-    archiver, began = Archiver(cluster := FakeCluster(2), MemoryObjects(is_local=True)).settle(), []
-    cluster._cut = cut
-    for _ in range(22):
-        cluster.write(1)
-        cluster.write(2)
-        archiver._seconds += 1
-        archiver.scheduler.step(float("inf"))
-    assert [later - earlier for earlier, later in pairwise(began)] == [11, 20, 20]
 
 
 def test_store_errors_are_retried_with_backoff() -> None:

@@ -2,7 +2,7 @@
 
 * `availability`: unaffected operations succeed within 250 ms beside a transaction in doubt, a lost shard, a failed node
   or a broken link. A stalled node's unprepared lock ends within 1.5 election timeouts. Hot keys and cuts do not
-  deadlock, one cut at a time goes first, and a leader without a lease serves its lock queue in order.
+  deadlock, a request for a whole shard waits for no queue, and a leader without a lease serves its lock queue in order.
 * `sickness`: a node whose disk hangs keeps no lock or leadership, and silent links are dialed again.
 * `failover`: clients of live nodes and gateways get every predicted reply, and all replicas record the same ones.
 * `isolation`: reads, writes, scripts, WATCH, expiry, eviction, migration and cuts respect locks. Messages arrive in

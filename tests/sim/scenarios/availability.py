@@ -17,6 +17,7 @@ from sim.scenarios.driver import (
     NODES,
     PREPARED,
     PROMPT_NS,
+    RECOVERY_NS,
     SHARDS,
     TIMEOUT_NS,
     Driver,
@@ -148,29 +149,49 @@ def contended_cuts(driver: Driver) -> None:
     expect(driver.call(3, "MGET", *keys), [b"%d" % (3 * rounds)] * 3, "a preempted update is lost")
 
 
-def cut_overtakes(driver: Driver) -> None:
-    """A cut does not wait for the queue of a busy key. A second cut does, or overlapping ones would starve it."""
-    first, second = driver.keys(1, 2)
-    shard = driver.machines[1].node.shards[0].shard
-    holder = driver.send(COORDINATOR, ("MSET", first, 1, second, 1))
-    with driver.holding(PREPARED):
-        requests = []
-        for node, command in (1, ("DEL", first)), (2, ("REDRAFT", "CUT")), (3, ("REDRAFT", "CUT")):
-            requests.append(driver.send(node, command))
-            driver.run(30)
-    for value in b"1", None:
+def whole_shard_first(driver: Driver) -> None:
+    """A request for a whole shard does not wait for the queue of a busy key. A second one does, or a series of them
+    would starve it."""
+    first, second, third = driver.keys(*SHARDS)
+    shard, cut = driver.machines[1].node.shards[0].shard, [("REDRAFT", "CUT")]
+
+    def index_of(value: bytes | None) -> int:
         driver.cluster.run_until(
-            lambda value=value: shard.keyspace.database(0).peek(first.encode()) == value, PROMPT_NS, "a write is late"
+            lambda: shard.keyspace.database(0).peek(first.encode()) == value, PROMPT_NS, "a write is late"
         )
-    deleted_at = shard.applied.index
-    holder.result()
-    earlier, later = (dict(each.result(PROMPT_NS)[1])[1] for each in requests[1:])
-    require(earlier < deleted_at <= later, f"cuts at {earlier} and {later} around a waiting write at {deleted_at}")
+        return shard.applied.index
+
+    requests = [driver.send(COORDINATOR, ("MSET", first, 1, second, 1))]
+    with driver.holding(PREPARED):
+        for node, commands in (
+            (3, in_multi([("GET", first), ("INCR", third)])),
+            (1, [("DEL", first)]),
+            (2, cut),
+            (1, cut),
+        ):
+            requests.append(driver.send(node, *commands))
+            driver.run(30)
+    set_at, deleted_at = index_of(b"1"), index_of(None)
+    earlier, later = (dict(each[1])[1] for each in [request.result(PROMPT_NS) for request in requests][-2:])
+    expect(earlier, set_at, "a cut waits behind other requests")
+    require(later >= deleted_at, "a second cut overtakes a waiting write")
+
+
+def whole_shard_preempts(driver: Driver) -> None:
+    """DBSIZE, and the writes behind it, do not wait for a transaction that still lacks a lock in another shard."""
+    first, second, other = driver.keys(1, 2, 1)
+    driver.run(50)  # no earlier decision may be on the link
+    holder = driver.send(COORDINATOR, *transaction(first, second))
+    with driver.holding(("Lock", COORDINATOR, 2)):
+        for request in driver.send(3, ("DBSIZE",)), driver.send(1, ("INCR", other)):
+            request.result(PROMPT_NS)
+    expect(holder.result(), [1, 1], "a preempted update is lost")
 
 
 def turn_without_lease(driver: Driver) -> None:
     """A command keeps its place in the lock queue while its leader confirms its leadership over slow links."""
     first, second, third = driver.keys(*SHARDS)
+    locks = driver.machines[1].node.shards[0].locks
     driver.call(1, "CONFIG", "SET", "max-clock-drift", driver.cluster.settings["election_timeout"])
     driver.run(TIMEOUT_NS // MS)
     driver.cluster.network.slow = {(1, node): 400 * MS for node in NODES[1:]}
@@ -178,8 +199,14 @@ def turn_without_lease(driver: Driver) -> None:
     holder = driver.send(1, ("MSET", first, 1, second, 1))
     with driver.holding(("Granted", 2, 1)):
         command = driver.send(1, ("INCR", first))
-        driver.cluster.run_until(lambda: bool(driver.machines[1].node.shards[0].locks.contended), TIMEOUT_NS, "no turn")
+        driver.cluster.run_until(lambda: bool(locks.contended), TIMEOUT_NS, "no turn")
         later = driver.send(3, *in_multi([("INCRBY", first, 10), ("DEL", third)]))
         driver.run(50)
-    holder.result()
-    expect((command.result(), later.result()[0]), (2, 12), "a later transaction overtakes a command")
+    driver.cluster.run_until(
+        lambda: any(getattr(each, "ready_ticks", None) == 0 for each in locks._queue), RECOVERY_NS, "no turn is ready"
+    )
+    whole = driver.send(1, *whole_shards(first))
+    expect(command.result(), 2, "a later transaction overtakes a command")
+    for request in holder, later, whole:
+        request.result()
+    expect(driver.call(1, "GET", first), b"13", "an update is lost")

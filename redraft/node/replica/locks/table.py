@@ -1,8 +1,9 @@
 """A shard's locks: those of its prepared transactions and, on the leader, those granted or requested.
 
-A request gets all its keys at once, in order of arrival among those that conflict; only cuts and pushes go first. A
-*blocked* request, whose wait may be long, delays no other. An ordinary command takes no lock: it waits for a *turn*,
-which holds back later transactions until the command is in a batch, where `PendingKeys` finds it.
+A request gets all its keys at once, in order of arrival among those that conflict. One for the whole shard may go
+first, since all writes wait behind it. A *blocked* request, whose wait may be long, delays no other. An ordinary
+command takes no lock: it waits for a *turn*, which holds back later transactions until the command is in a batch, where
+`PendingKeys` finds it.
 
 Invariants: no two locks conflict; no unapplied ordinary command conflicts with a lock; `Shard.is_locked` holds while a
 granted lock covers the whole shard.
@@ -68,8 +69,6 @@ class KeyLock(msgspec.Struct, eq=False):
     """Whether its commands change no data."""
     max_added: int | None = None
     """How many elements the transaction expects to add to keys with waiters, at most."""
-    has_priority: bool = False
-    """Whether it is a cut's. All keys wait for that, so it must not itself wait behind the queue of a hot key."""
     is_limited: bool = False
     """Whether it lacks the keys of the blocked commands that further elements or keys would concern."""
     written: set[DbKey] | None = None
@@ -104,6 +103,9 @@ class LockTable:
         """Whether a lock on single keys has been requested here."""
         self.holders: dict[KeyLock, None] = {}
         self._queue: dict[KeyLock | Turn, None] = {}
+        self._may_overtake = True
+        """Whether the queue has been served without a request for the whole shard since the last one arrived. A series
+        of them thus cannot starve the others."""
         self._deferred: dict[tuple[tuple[bytes, ...], int], KeySet] = {}
         """The node's own writes that wait for locks, with their databases. They precede the queue."""
         self._deferred_sets: set[frozenset[DbKey]] = set()
@@ -268,18 +270,14 @@ class LockTable:
     def enqueue(self, request: KeyLock | Turn) -> None:
         """Add a request to the queue, unless it already has a place there."""
         if isinstance(request, KeyLock):
-            self.was_used = self.was_used or not request.keys.is_whole
-            if request.has_priority:
-                self._overtake(request)
+            if not request.keys.is_whole:
+                self.was_used = True
+            elif self._may_overtake:
+                ready = [each for each in self._queue if isinstance(each, Turn) and each.ready_ticks is not None]
+                self._queue, self._may_overtake = dict.fromkeys([*ready, request, *self._queue]), False
         self._queue[request] = self._served_with = None
         self.is_active = self.has_locks = True
         self.needs_step.emit()
-
-    def _overtake(self, request: KeyLock) -> None:
-        """Put a cut before all but the ready turns, unless another is here. Overlapping cuts would starve the rest."""
-        if not any(isinstance(each, KeyLock) and each.has_priority for each in (*self.holders, *self._queue)):
-            ready = [each for each in self._queue if isinstance(each, Turn) and each.ready_ticks is not None]
-            self._queue = dict.fromkeys([*ready, request, *self._queue])
 
     def set_starved(self, transaction_id: int, keys: KeySet, waited_ticks: int) -> None:
         """See `StarvedRequests.renew`."""
@@ -374,6 +372,8 @@ class LockTable:
             self._withheld = self._starved.find_withheld()
         if self._deferred:
             self._log_deferred()
+        if not self._may_overtake:
+            self._may_overtake = not any(each.keys.is_whole for each in (*self.holders, *self._queue))
         self.must_poll = False
         granted = self._serve_queue() if self._queue else []
         if was_locked and not self._shard.is_locked:

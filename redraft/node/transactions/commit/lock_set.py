@@ -3,9 +3,9 @@
 Invariant: while it waits for a shard, it holds no lock in a higher-numbered shard that another request is known to
 want. While that wait may be long, this applies to all other shards.
 
-An attempt that locks every shard would thus get busy shards one by one. With *priority* it keeps its locks, and those
-in its way give up theirs. A pool that is next in line keeps its locks too. These exceptions end after a time, so
-progress depends only on the invariant.
+An attempt that still lacks a lock also gives up those that are in the way of a request for a whole shard. One that
+locks every shard would get busy shards one by one, so with *priority* it keeps its locks. A pool that is next in line
+keeps its locks too. These exceptions end after a time, so progress depends only on the invariant.
 """
 
 from __future__ import annotations

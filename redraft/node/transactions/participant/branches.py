@@ -109,7 +109,6 @@ class Branches:
             request.feeds_waiter,
             request.is_read_only,
             request.max_added,
-            request.has_priority,
         )
         if INDEXES in lock.keys.reads or INDEXES in lock.keys.writes:
             self._node.routing_needed.emit()  # only then do scripts check the locks of keys that they do not declare
@@ -158,9 +157,13 @@ class Branches:
             self._report_contention()
 
     def _report_contention(self) -> None:
-        preempts = any(lock.has_priority and not lock.is_blocked for lock in self.waiting)
+        """A request for the whole shard preempts the locks on single keys, whose holders may wait long in other shards.
+        One with priority preempts all."""
+        whole = [branch for lock, branch in self.waiting.items() if lock.keys.is_whole and not lock.is_blocked]
+        has_priority = bool(whole) and any(each.request.has_priority for each in whole)
         for branch in self.by_ticket.values():
             if branch.submit is None and branch.queued is None:
+                preempts = has_priority or (bool(whole) and not branch.lock.keys.is_whole)
                 is_new = branch.contention is None or (preempts and not branch.contention.preempts)
                 if is_new and branch.lock.keys.conflicts(self._locks.contended):
                     branch.contention = Contended(self._shard.group, branch.request.ticket, preempts)
