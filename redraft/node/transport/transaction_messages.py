@@ -248,7 +248,9 @@ class Contended(LockMessage, frozen=True):
     """Another request is waiting for this lock."""
 
     preempts: bool = False
-    """Whether a request for the whole shard, which preempts this lock, is waiting, possibly behind that one."""
+    """Whether a request with priority is waiting in this shard, possibly behind that one."""
+    for_whole_shard: bool = False
+    """Likewise for any request for the whole shard."""
 
 
 class Renewed(LockMessage, frozen=True):

@@ -176,9 +176,18 @@ def whole_shard_first(driver: Driver) -> None:
     expect(earlier, set_at, "a cut waits behind other requests")
     require(later >= deleted_at, "a second cut overtakes a waiting write")
 
+    size = driver.call(2, "DBSIZE")
+    requests = [driver.send(COORDINATOR, ("MSET", first, 1, second, 2))]
+    with driver.holding(PREPARED):
+        for node, command in (1, ("DEL", first)), (2, ("DBSIZE",)):
+            requests.append(driver.send(node, command))
+            driver.run(30)
+    expect([each.result(PROMPT_NS) for each in requests][1:], [1, size + 1], "DBSIZE waits behind another request")
+
 
 def whole_shard_preempts(driver: Driver) -> None:
-    """DBSIZE, and the writes behind it, do not wait for a transaction that still lacks a lock in another shard."""
+    """DBSIZE, and the writes behind it, do not wait for a transaction that still lacks a lock in another shard.
+    The transaction gives way only once."""
     first, second, other = driver.keys(1, 2, 1)
     driver.run(50)  # no earlier decision may be on the link
     holder = driver.send(COORDINATOR, *transaction(first, second))
@@ -186,6 +195,16 @@ def whole_shard_preempts(driver: Driver) -> None:
         for request in driver.send(3, ("DBSIZE",)), driver.send(1, ("INCR", other)):
             request.result(PROMPT_NS)
     expect(holder.result(), [1, 1], "a preempted update is lost")
+
+    driver.cluster.network.slow = {(2, COORDINATOR): 10 * MS}
+    holder, deadline_ns = (
+        driver.send(COORDINATOR, *transaction(first, second)),
+        driver.cluster.events.now_ns + PROMPT_NS,
+    )
+    while not holder.is_done():
+        require(driver.cluster.events.now_ns < deadline_ns, "a series of DBSIZE calls starves a transaction")
+        driver.call(1, "DBSIZE")
+    expect(holder.result(), [2, 2], "a preempted update is lost")
 
 
 def turn_without_lease(driver: Driver) -> None:

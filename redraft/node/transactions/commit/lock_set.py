@@ -67,6 +67,8 @@ class LockSet:
         self._has_priority = operations[0].has_priority and locks_keys
         self._keeps_order = not self._has_priority
         self._first_preempted_tick: int | None = None
+        self._given_up: set[int] = set()
+        """The shards in which it has given way to a request without priority. A series of those must not starve it."""
         self._operations = operations
         self.ticks = self._reserved_ticks()
         self._has_met_reservation = self._is_starved = False
@@ -244,6 +246,9 @@ class LockSet:
             claim.is_contended = True
             if message.preempts:
                 self._on_preempted(claim)
+            elif message.for_whole_shard and not self.keys.is_whole and shard not in self._given_up:
+                self._given_up.add(shard)
+                claim.is_preempted = True
         elif isinstance(message, Waiting):
             claim.waiting = message
             self._has_met_reservation |= message.is_reserved

@@ -157,16 +157,15 @@ class Branches:
             self._report_contention()
 
     def _report_contention(self) -> None:
-        """A request for the whole shard preempts the locks on single keys, whose holders may wait long in other shards.
-        One with priority preempts all."""
         whole = [branch for lock, branch in self.waiting.items() if lock.keys.is_whole and not lock.is_blocked]
-        has_priority = bool(whole) and any(each.request.has_priority for each in whole)
+        is_whole = bool(whole)
+        preempts = is_whole and any(each.request.has_priority for each in whole)
         for branch in self.by_ticket.values():
             if branch.submit is None and branch.queued is None:
-                preempts = has_priority or (bool(whole) and not branch.lock.keys.is_whole)
-                is_new = branch.contention is None or (preempts and not branch.contention.preempts)
+                told = branch.contention
+                is_new = told is None or preempts > told.preempts or is_whole > told.for_whole_shard
                 if is_new and branch.lock.keys.conflicts(self._locks.contended):
-                    branch.contention = Contended(self._shard.group, branch.request.ticket, preempts)
+                    branch.contention = Contended(self._shard.group, branch.request.ticket, preempts, is_whole)
                     self._messenger.send(branch.sender, branch.contention)
 
     def _report_wait(self, branch: Branch) -> None:
