@@ -3,9 +3,11 @@
 Invariant: while it waits for a shard, it holds no lock in a higher-numbered shard that another request is known to
 want. While that wait may be long, this applies to all other shards.
 
-An attempt that still lacks a lock also gives up those that are in the way of a request for a whole shard. One that
-locks every shard would get busy shards one by one, so with *priority* it keeps its locks. A pool that is next in line
-keeps its locks too. These exceptions end after a time, so progress depends only on the invariant.
+An attempt that locks every shard would thus get busy shards one by one. With *priority* it keeps its locks, and those
+in its way give up theirs. A pool that is next in line keeps its locks too. These exceptions end after a time, so
+progress depends only on the invariant.
+
+An attempt on single keys that still lacks a lock also gives way to any request for a whole shard, once in each shard.
 """
 
 from __future__ import annotations
@@ -248,7 +250,7 @@ class LockSet:
                 self._on_preempted(claim)
             elif message.for_whole_shard and not self.keys.is_whole and shard not in self._given_up:
                 self._given_up.add(shard)
-                claim.is_preempted = True
+                self._give_way(claim)
         elif isinstance(message, Waiting):
             claim.waiting = message
             self._has_met_reservation |= message.is_reserved
@@ -265,8 +267,11 @@ class LockSet:
         if self._first_preempted_tick is None:
             self._first_preempted_tick = self.ticks
         if not self._messenger.is_late(self.ticks - self._first_preempted_tick):
-            claim.is_preempted = True
-            self._feeds_waiter = False  # or the next request would go first again
+            self._give_way(claim)
+
+    def _give_way(self, claim: Claim) -> None:
+        claim.is_preempted = True
+        self._feeds_waiter = False  # or the next request would go first again
 
     def _on_extended(self, shard: int, grant: Granted) -> None:
         keys = self.extending.pop(shard)
