@@ -33,6 +33,7 @@ class Session:
         self.latencies: list[tuple[float, float]] = []
         """The monotonic start and the milliseconds of each successful request."""
         self.errors: Counter[str] = Counter()
+        self._last_failure = ""
 
     def _connect(self) -> Client:
         preferred, serving = {*self._nodes()}, {*self._cluster.serving}
@@ -50,8 +51,8 @@ class Session:
             self._client = self._client or self._connect()
             began = time.monotonic()
             replies = self._client.pipeline(list(commands), blocks_seconds)
-        except BROKEN:
-            codes = {"connection"}
+        except BROKEN as error:
+            codes, errors = {"connection"}, [repr(error)]
         else:
             parts = replies[-1] if isinstance(replies[-1], list) else []
             errors = [str(each) for each in (*replies, *parts) if isinstance(each, ReplyError)]
@@ -63,15 +64,16 @@ class Session:
             codes = {each.split()[0] for each in errors}
             assert codes <= {*NOT_EXECUTED, "UNKNOWN"}, f"{set(errors)} for {commands!r:.300}"
         self.errors.update(codes)
-        self._failed_node = self._node
+        self._failed_node, self._last_failure = self._node, f"{time.strftime('%X')} at node {self._node}: {errors[0]}"
         self.close()
         return Outcome.FAILED if codes <= NOT_EXECUTED else Outcome.UNKNOWN, []
 
     def pipeline(self, *commands: list[Any]) -> list[Any]:
         """Repeat idempotent commands until they succeed."""
-        deadline = time.monotonic() + MAX_OUTAGE_SECONDS
+        deadline, failures = time.monotonic() + MAX_OUTAGE_SECONDS, []
         while not (replies := self.attempt(*commands)[1]):
-            assert time.monotonic() < deadline, f"no success for {commands!r:.300}; errors so far: {self.errors}"
+            failures.append(self._last_failure)
+            assert time.monotonic() < deadline, "\n".join([f"no success for {commands!r:.600}", *failures[-20:]])
             time.sleep(0.1)
         return replies
 
