@@ -224,6 +224,7 @@ class LockSet:
         for shard in sorted(shards):
             claim = self.forget(shard)
             self.grants.pop(shard, None)
+            self._feeds_waiter &= not claim.is_preempted  # or the next request would go first again
             self._messenger.send(claim.leader, Release(claim.group, claim.ticket))
 
     def forget(self, shard: int) -> Claim:
@@ -250,7 +251,7 @@ class LockSet:
                 self._on_preempted(claim)
             elif message.for_whole_shard and not self.keys.is_whole and shard not in self._given_up:
                 self._given_up.add(shard)
-                self._give_way(claim)
+                claim.is_preempted = True
         elif isinstance(message, Waiting):
             claim.waiting = message
             self._has_met_reservation |= message.is_reserved
@@ -267,11 +268,7 @@ class LockSet:
         if self._first_preempted_tick is None:
             self._first_preempted_tick = self.ticks
         if not self._messenger.is_late(self.ticks - self._first_preempted_tick):
-            self._give_way(claim)
-
-    def _give_way(self, claim: Claim) -> None:
-        claim.is_preempted = True
-        self._feeds_waiter = False  # or the next request would go first again
+            claim.is_preempted = True
 
     def _on_extended(self, shard: int, grant: Granted) -> None:
         keys = self.extending.pop(shard)
