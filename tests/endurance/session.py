@@ -29,7 +29,9 @@ class Session:
         """It connects to one of `nodes`, or to another node of the same cluster if only failed ones remain."""
         self._cluster, self.random, self._nodes = cluster, random, nodes
         self._client: Client | None = None
-        self._node = self._failed_node = 0
+        self._node = 0
+        self._failed_nodes: set[int] = set()
+        """Where it has failed since its last success. It tries each other node before it returns to one."""
         self.latencies: list[tuple[float, float]] = []
         """The monotonic start and the milliseconds of each successful request."""
         self.errors: Counter[str] = Counter()
@@ -37,7 +39,9 @@ class Session:
 
     def _connect(self) -> Client:
         preferred, serving = {*self._nodes()}, {*self._cluster.serving}
-        running = self._cluster.servers.keys() - {self._failed_node}
+        if self._cluster.servers.keys() & serving <= self._failed_nodes:
+            self._failed_nodes = {self._node}
+        running = self._cluster.servers.keys() - self._failed_nodes
         nodes = (running & preferred or running & serving) if preferred <= serving else preferred
         self._node = self.random.choice(sorted(nodes))
         options = {"username": "app", "protocol": 3, **self._cluster.client_options}
@@ -57,23 +61,26 @@ class Session:
             parts = replies[-1] if isinstance(replies[-1], list) else []
             errors = [str(each) for each in (*replies, *parts) if isinstance(each, ReplyError)]
             if not errors:
-                self._failed_node = 0
+                self._failed_nodes.clear()
                 if not blocks_seconds:
                     self.latencies.append((began, (time.monotonic() - began) * 1000))
                 return Outcome.DONE, replies
             codes = {each.split()[0] for each in errors}
             assert codes <= {*NOT_EXECUTED, "UNKNOWN"}, f"{set(errors)} for {commands!r:.300}"
         self.errors.update(codes)
-        self._failed_node, self._last_failure = self._node, f"{time.strftime('%X')} at node {self._node}: {errors[0]}"
+        self._failed_nodes.add(self._node)
+        self._last_failure = f"{time.strftime('%X')} at node {self._node}: {errors[0]}"
         self.close()
         return Outcome.FAILED if codes <= NOT_EXECUTED else Outcome.UNKNOWN, []
 
     def pipeline(self, *commands: list[Any]) -> list[Any]:
-        """Repeat idempotent commands until they succeed."""
+        """Repeat idempotent commands until they succeed. There is always a second attempt: the timeout applies to each
+        step of a handshake, so one attempt at a starved node can take all the time."""
         deadline, failures = time.monotonic() + MAX_OUTAGE_SECONDS, []
         while not (replies := self.attempt(*commands)[1]):
             failures.append(self._last_failure)
-            assert time.monotonic() < deadline, "\n".join([f"no success for {commands!r:.600}", *failures[-20:]])
+            may_retry = time.monotonic() < deadline or len(failures) == 1
+            assert may_retry, "\n".join([f"no success for {commands!r:.600}", *failures[-20:]])
             time.sleep(0.1)
         return replies
 
