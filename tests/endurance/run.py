@@ -28,6 +28,8 @@ SICK_SECONDS = MAX_OUTAGE_SECONDS + 5
 """So a request fails the run if it depends on the sick node's recovery."""
 SLOW_FSYNC_MICROSECONDS, STARVED_SECONDS, STARVED_SHARE = 200_000, 0.2, 0.9
 STEP_SECONDS, SAMPLE_SECONDS = 0.5, 2
+RAMP_UP_SECONDS = 45
+"""A thousand TLS handshakes at once would take both cores for half a minute, most of it in the clients."""
 NEVER_KILLED = (1, 2, GATEWAYS[0])
 """A restart would hide a leak. The standby is killed only in the first half."""
 
@@ -103,6 +105,7 @@ class Run:
             threads.append(Thread(target=self._repeat, args=(step, SAMPLE_SECONDS), daemon=True))
         for thread in threads:
             thread.start()
+            time.sleep(RAMP_UP_SECONDS / len(threads))
         try:
             yield
         except BaseException:
