@@ -29,7 +29,7 @@ SICK_SECONDS = MAX_OUTAGE_SECONDS + 5
 SLOW_FSYNC_MICROSECONDS, STARVED_SECONDS, STARVED_SHARE = 200_000, 0.2, 0.9
 STEP_SECONDS, SAMPLE_SECONDS = 0.5, 2
 RAMP_UP_SECONDS = 45
-"""A thousand TLS handshakes at once would take both cores for half a minute, most of it in the clients."""
+"""A thousand TLS handshakes at once would keep two cores busy for about 25 s."""
 NEVER_KILLED = (1, 2, GATEWAYS[0])
 """A restart would hide a leak. The standby is killed only in the first half."""
 
