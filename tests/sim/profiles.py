@@ -18,7 +18,7 @@ T = TypeVar("T")
 PROFILES: dict[str, dict[str, Any]] = {
     # The base of every seeded bug. Turn a new workload off here, so that the seeds that detect them stay valid.
     "core": {
-        "changes_replicas": False,
+        "changes_replicas": False, "leaving_script_share": 0.0,
         "scenarios": False, "redis_8": False, "caching": False, "has_budgets": False, "copy_counts": (0, 3),
         "expiry_events": False, "search": False, "gateways": 0, "shared_keys": False,
         "upgrade_share": 0.2, "single_shard_upgrade_share": 0.0, "release_levels": (1, 18, 22),
@@ -162,6 +162,7 @@ PROFILES: dict[str, dict[str, Any]] = {
     "late-evictions": {"eviction_delay_ns": 300 * MS, "hash_rewrite_share": 1.0},
     "registers": {"key_kinds": ("register",)},
     "scripts": {"script_share": 0.9, "lockstep": True},
+    "leaving-scripts": {"streams": 2, "leaving_script_share": 0.5},
     "counters": {"key_kinds": ("counter",)},
     "mixed-timeouts": {"pre_vote": True, "times_differ": True},
     "no-pre-vote": {"pre_vote": False},

@@ -26,6 +26,7 @@ from redraft.shard.entry import pack
 from sim.any_commands import DATABASES, FAMILIES, FIRST_FREE, REDIS_8_FAMILIES, any_command, any_wait, draws_redis_8
 from sim.clients import CALL, KEYS_OF_A_KIND, NOT_EXECUTED, as_word, result_of
 from sim.events import MS, SECOND
+from sim.profiles import parameter
 from sim.wires import CLIENTS, Connection
 from support.processes import NOTHING, ReplyError
 
@@ -40,6 +41,7 @@ AT_ONCE = (b"EXEC", b"DISCARD", b"MULTI", b"WATCH", b"QUIT", b"RESET")
 KINDS = ("register", "register", "counter", "hash", "set", "expiring", "queue")
 """The kinds of keys whose histories are checked."""
 QUEUED = b"QUEUED"
+LEAVING_SCRIPT_SHARE = 0.1
 INTERNAL_COMMANDS = (b"UNBLOCK", b"DATABASES", b"WAITER")
 HUGE_DOUBLE = re.compile(rb"^(,-?)\d{309,}(?=\r)", re.MULTILINE)
 """INCREX may reply with a long double, as in Redis, which hiredis cannot parse."""
@@ -87,6 +89,7 @@ class Stream:
         self._cluster = clients.cluster
         self.number = number
         self._random = clients.cluster.random(f"stream {number}")
+        self._scripts = clients.cluster.random(f"scripts of stream {number}")
         self._connection: Connection | None = None
         self._machine: Machine
         self._reader: Any = None
@@ -157,7 +160,8 @@ class Stream:
         if drawn < 0.03 and not self._database:
             return self._series()
         if drawn < 0.35 and not self._database:
-            return [self._modelled()]
+            leaves = self._scripts.random() < parameter("leaving_script_share", LEAVING_SCRIPT_SHARE)
+            return [self._leaving_script(), self._modelled()] if leaves else [self._modelled()]
         if drawn < 0.55:
             return [self._of_session()]
         if drawn < 0.62:
@@ -215,6 +219,11 @@ class Stream:
         kind = self._random.choice(KINDS)
         calls = sorted([self._modelled(kind) for _ in range(6)], key=lambda each: -len(each.argv))
         return [each._replace(argv=(b"EVAL", CALL.encode(), b"1", each.argv[1], *each.argv)) for each in calls]
+
+    def _leaving_script(self) -> Sent:
+        """Return a call that declares the wrong key. Its text is new, so no node expects it to leave its shard."""
+        call, number = self._modelled(), self._scripts.randrange(1 << 30)
+        return call._replace(argv=(b"EVAL", b"%b --%d" % (CALL.encode(), number), b"1", b"%d" % number, *call.argv))
 
     def _modelled(self, kind: str = "") -> Sent:
         random, clients = self._random, self._clients

@@ -25,7 +25,7 @@ from redraft.levels import TRANSACTIONS
 from redraft.node.replica.access.shard_access import ShardAccess
 from redraft.node.sessions.level_wait import LevelWait
 from redraft.node.sessions.registry import HELD, SessionRegistry
-from redraft.node.sessions.session import HOLDS_PENDING, NO_REPLY, Segment, Session
+from redraft.node.sessions.session import HOLDS_LATER, HOLDS_PENDING, NO_REPLY, Segment, Session
 from redraft.node.sessions.unknown_outcome import ends_with_lost_leader
 from redraft.resp.encoder import encode
 from redraft.shard.batch import Batch, Transaction, WithdrawnCall
@@ -143,7 +143,8 @@ class Handover:
     ) -> None:
         """Submit calls whose replies follow those in their segments. `is_held` is whether to release the session."""
         # A segment may still get the replies to earlier calls, so these replies go into a new one behind it.
-        successors = {call.owner: Segment(session, None) for call in calls}
+        # That must not be ready yet, or the reply to a later command would be appended to it first.
+        successors = {call.owner: Segment(session, HOLDS_LATER) for call in calls}
         session.replace_segments({owner: (owner, successor) for owner, successor in successors.items()})
         session.hold_messages(always=True)
         barrier = session.hold_replies(HOLDS_PENDING)
@@ -153,6 +154,8 @@ class Handover:
                 barrier.release()
                 return
             is_lost = False
+            for successor in successors.values():
+                successor.batch = None
             for call, reply in zip(calls, replies, strict=True):
                 sent = self._registry.exec_undo.on_reply(session, call.argv, reply)
                 if is_lost := ends_with_lost_leader(reply) and self._registry.should_disconnect(session):
