@@ -60,8 +60,9 @@ def commits(world):
 
 
 def random_lines(random, tag, own):
-    """A pipeline for the shard of key B, whose scripts may reach key C. `own` makes the keys private to one client."""
-    home, away = f"{{{B}}}{own}", f"{{{C}}}{own}"
+    """A pipeline mainly for the shard of key B, whose scripts may reach key C. `own` makes the keys private to one
+    client."""
+    home, away, third = (f"{{{key}}}{own}" for key in (B, C, A))
 
     def command():
         other = random.choice([home, home, away])
@@ -71,6 +72,7 @@ def random_lines(random, tag, own):
             *[f'EVAL "{write}" 1 {home} {other}'] * 4, f'EVAL_RO "{read}" 1 {home} {other}',
             f'REDRAFT ONCE {own}{tag} EVAL "{write}" 1 {home} {other}', f"SET {home} {random.randrange(99)}",
             f"INCRBY {home} 100", f"GET {home}", f"DEL {home}x", "PING", f"SELECT {random.randrange(2)}",
+            f"INCR {third}", f"GET {third}",
         ])  # fmt: skip
 
     lines = []
@@ -79,8 +81,11 @@ def random_lines(random, tag, own):
     return lines
 
 
+@pytest.mark.parametrize("layout", LAYOUTS)
+@pytest.mark.parametrize("order", ["strict", "relaxed"])
 @pytest.mark.parametrize("batch_bytes", [300, 1 << 20])
-def test_pipelines_whose_scripts_leave_the_shard_match_a_single_shard(fleet, monkeypatch, batch_bytes):
+def test_pipelines_whose_scripts_leave_the_shard_match_a_single_shard(monkeypatch, layout, order, batch_bytes):
+    fleet = sharded_fleet(layout, pipeline_order=order)
     monkeypatch.setattr("redraft.shard.shard.BATCH_BYTES", batch_bytes)
     random, reference = Random(batch_bytes), Fleet(1)
     pairs = [(client, reference[1].connect()) for client in connect_all(fleet) + connect_all(fleet)]

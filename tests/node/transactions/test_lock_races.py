@@ -9,6 +9,7 @@ import pytest
 from redraft.keyspace.key_set import KeySet
 from redraft.node.replica.locks.starvation import LEASE_TICKS
 from redraft.node.replica.locks.table import MAX_TURN_TICKS, Turn
+from redraft.node.sessions.blocked import WaitKind
 from redraft.node.transactions import execution
 from support.cross_shard import A, B, C, D, key_in, sharded_fleet
 from support.fleet import say
@@ -248,3 +249,19 @@ def test_a_starved_command_holds_back_pushes_for_as_long_as_its_turn_is_renewed(
         locks.tick(lambda _: True, 100)
     locks.step()
     assert not locks.is_wanted(KeySet(writes=queue))
+
+
+@pytest.mark.parametrize("order", ["strict", "relaxed"])
+@pytest.mark.parametrize(("name", "replies"), [("INCR", [2, 1]), ("GET", [b"1", None])])
+def test_a_turn_ends_at_once_if_more_input_sends_its_commands_another_way(order, name, replies):
+    """No time passes, so the turn cannot expire."""
+    fleet = sharded_fleet(pipeline_order=order)
+    client = fleet[1].connect()
+    say(fleet, client, f"{name} {A2}", f"{name} {C2}")  # so that the router knows the command
+    fleet[2].connect().ask(f"MSET {A} 1 {B} 1")
+    run_until(fleet, lambda: is_prepared(fleet, 1, 0))
+    client.ask(f"{name} {A}")
+    fleet[1].tick()
+    assert client.session.blocked.kind is WaitKind.LOCK
+    assert say(fleet, client, f"{name} {D}") == replies
+    assert say(fleet, fleet[2].connect(), f"MSET {A} 0 {B} 0") == [b"OK"]

@@ -22,7 +22,7 @@ from redraft.keyspace.key_set import REQUESTS, KeySet
 from redraft.node.replica.access.proxy_sessions import ProxySessions
 from redraft.node.replica.locks.table import LockTable, Turn
 from redraft.node.sessions.blocked import Blocked, WaitKind
-from redraft.node.sessions.registry import SessionRegistry
+from redraft.node.sessions.registry import HELD, SessionRegistry
 from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.shard.cold_keys import command_of
 from redraft.shard.shard import Shard
@@ -62,6 +62,9 @@ class LockGate:
         self._members: dict[Turn, dict[Session, Blocked]] = {}
         self._shareable: dict[Hashable, Turn] = {}
         """The turns that are not ready, by their keys."""
+        self._resumed: dict[Turn, None] = {}
+        """The ready turns whose sessions may not have been routed again yet."""
+        self._follow_resumed = registry.scheduler.collect.task(self._forget_rerouted, lambda: self._resumed)
 
     def admit(self, session: Session, commands: list[list[bytes]]) -> int | Refusal:
         """Return how many of the commands may be dispatched now. If none, the session will be resumed."""
@@ -226,6 +229,18 @@ class LockGate:
                 self._registry.unblock(session, NO_REPLY)
             else:
                 self._forget(session)
+        self._resumed[turn] = None
+        self._follow_resumed()
+
+    def _forget_rerouted(self) -> None:
+        """Input that arrived during a wait may send a session's commands to the coordinator or a shared batch instead.
+        Until it expired, their unused turn would hold back transactions, including their own."""
+        for turn in [*self._resumed]:
+            for session in [*self._members.get(turn, ())]:
+                if session.blocked is HELD or not session.is_blocked():
+                    self._forget(session)
+            if turn.ready_ticks is None or not self._locks.is_queued(turn):
+                del self._resumed[turn]
 
     def _leave(self, session: Session) -> tuple[Turn, list[bytes]]:
         turn, first = self._turns.pop(session)
