@@ -109,6 +109,7 @@ class ShardContext(ShardDispatch):
         self.flushed.subscribe(partial(self._key_sorter.add, self.shard, self.flusher))
         self.woken.subscribe(lambda _: self.active_expiry.watch())
         self.write_batcher.send_now = self.forwarder.send_now
+        self.access.gate.awaiting_permit = self.forwarder.held
         self.needs_leader.subscribe(self.forwarder.forward)
         self.dispatcher.permit_missing.subscribe(self.follower_dispatch.route)
         self.read_batcher.unbatched.subscribe(self.reads.execute_individually)

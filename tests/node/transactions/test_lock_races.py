@@ -265,3 +265,30 @@ def test_a_turn_ends_at_once_if_more_input_sends_its_commands_another_way(order,
     assert client.session.blocked.kind is WaitKind.LOCK
     assert say(fleet, client, f"{name} {D}") == replies
     assert say(fleet, fleet[2].connect(), f"MSET {A} 0 {B} 0") == [b"OK"]
+
+
+def test_a_turn_ends_at_once_if_its_session_is_answered_another_way_and_blocks_again():
+    fleet = sharded_fleet()
+    client = fleet[1].connect()
+    say(fleet, client, f"MSET {A} 1 {B} 1")
+    say(fleet, client, f"GET {A2}", f"GET {C2}")
+    fleet[2].connect().ask(f"RENAMENX {A} {B}")
+    run_until(fleet, lambda: fleet[1].node.shards[0].locks.holders)
+    client.ask(f"GET {A}")
+    assert say(fleet, client, f"GET {D}", f"BLPOP {key_in(3, 'list')} 0") == [b"1", None]
+    assert say(fleet, fleet[2].connect(), f"MSET {A} 0 {B} 0") == [b"OK"]
+
+
+def test_a_turn_ends_at_once_if_its_read_continues_as_a_stale_one():
+    fleet = sharded_fleet()
+    client = fleet[1].connect()
+    say(fleet, client, "READONLY")
+    fleet[2].connect().ask(f"MSET {A} 1 {B} 1")
+    run_until(fleet, lambda: is_prepared(fleet, 1, 0))
+    client.ask(f"GET {A}")
+    fleet[1].tick()
+    for world in fleet.worlds.values():
+        world.clock.ns += 450_000_000  # the lease ends
+    fleet.settle()
+    assert client.replies() == [b"1"]
+    assert say(fleet, fleet[2].connect(), f"MSET {A} 0 {B} 0") == [b"OK"]

@@ -22,7 +22,7 @@ from redraft.keyspace.key_set import REQUESTS, KeySet
 from redraft.node.replica.access.proxy_sessions import ProxySessions
 from redraft.node.replica.locks.table import LockTable, Turn
 from redraft.node.sessions.blocked import Blocked, WaitKind
-from redraft.node.sessions.registry import HELD, SessionRegistry
+from redraft.node.sessions.registry import SessionRegistry
 from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.shard.cold_keys import command_of
 from redraft.shard.shard import Shard
@@ -62,6 +62,8 @@ class LockGate:
         self._members: dict[Turn, dict[Session, Blocked]] = {}
         self._shareable: dict[Hashable, Turn] = {}
         """The turns that are not ready, by their keys."""
+        self.awaiting_permit: Container[int] = ()
+        """The ids of the sessions that wait for a read permit."""
         self._resumed: dict[Turn, None] = {}
         """The ready turns whose sessions may not have been routed again yet."""
         self._follow_resumed = registry.scheduler.collect.task(self._forget_rerouted, lambda: self._resumed)
@@ -237,8 +239,11 @@ class LockGate:
         Until it expired, their unused turn would hold back transactions, including their own."""
         for turn in [*self._resumed]:
             for session in [*self._members.get(turn, ())]:
-                if session.blocked is HELD or not session.is_blocked():
+                is_next = session.backlog and session.backlog[0] is self._turns[session][1]
+                if not (is_next or session.id in self.awaiting_permit):
                     self._forget(session)
+            if turn in self._members:  # `admit` may have let its last session pass unchecked
+                self._end_if_unused(turn)
             if turn.ready_ticks is None or not self._locks.is_queued(turn):
                 del self._resumed[turn]
 
@@ -261,14 +266,14 @@ class LockGate:
         if self._shareable.get(name := _name(turn)) is turn:
             del self._shareable[name]
 
-    def tick(self, held: Container[int]) -> None:
-        """Forget the sessions whose turns have ended unused, as when their slots have moved. `held` has the ids of
-        those that wait for a read permit. Without a lease that takes a round trip, so their turns are renewed."""
+    def tick(self) -> None:
+        """Forget the sessions whose turns have expired. Without a lease a read permit takes a round trip, so the turns
+        of those that wait for one are renewed."""
         for turn, members in [*self._members.items()]:
             if not self._locks.is_queued(turn):
                 for session in self._members.pop(turn):
                     del self._turns[session]
-            elif turn.ready_ticks and any(session.id in held for session in members):
+            elif turn.ready_ticks and any(session.id in self.awaiting_permit for session in members):
                 turn.ready_ticks = 0
 
 

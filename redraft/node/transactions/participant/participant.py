@@ -201,7 +201,7 @@ class Participant:
         self._find_stalled()
         self.branches.tick()
         self._locks.tick(self._messenger.is_late, self._messenger.max_wait_ticks)
-        self._shard_ctx.access.gate.tick(self._shard_ctx.forwarder.held)
+        self._shard_ctx.access.gate.tick()
         if self._locks.overdue.is_whole:
             self._shard_ctx.delivery.deliver(self._shard.reject_held_back(NO_LEADER))
 
