@@ -53,7 +53,7 @@ SHARD_MUTATIONS = (
         ("node/sessions/batching.py", 'b"".join(replies[start:end])',
          'b"".join(replies[: end - start])'),
     ), shards=3, only="crowd", profiles="light relaxed-pipelines"),
-    Mutation("reply-overtakes-handover", "a forwarded command is answered before a script that has left its shard", (
-        ("node/scripts/handover.py", "Segment(session, HOLDS_LATER)", "Segment(session, None)"),
+    Mutation("write-overtakes-script", "a relaxed pipeline's write precedes an earlier script's on an undeclared key", (
+        ("node/routing/cross_shard.py", " or session.has_scripts)", ")"),
     ), shards=3, only="transfer", profiles="light relaxed-pipelines leaving-scripts"),
 )  # fmt: skip

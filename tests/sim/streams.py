@@ -6,6 +6,7 @@ A stream is one connection. It mixes any command (`sim.any_commands`) with opera
 * each command gets exactly one reply, in order (verified with ECHO);
 * MULTI queues commands, and EXEC returns one reply for each, nil, or an error;
 * no reply is an internal error;
+* the increments of its own counter take effect in order, also those by a script that does not declare the key;
 * the session's ID, database, name, protocol (CLIENT INFO, CLIENT ID, CLIENT GETNAME) and node (CLUSTER MYID) are
   correct, whichever node executes its commands.
 
@@ -103,6 +104,7 @@ class Stream:
         self._database = 0
         """The database in which the next command is expected to run."""
         self._echoes = 0
+        self._counter, self._count = b"stream-counter:%d" % number, 0
         self._families = (*FAMILIES, *(REDIS_8_FAMILIES if draws_redis_8() else ()))
 
     @property
@@ -161,7 +163,7 @@ class Stream:
             return self._series()
         if drawn < 0.35 and not self._database:
             leaves = self._scripts.random() < parameter("leaving_script_share", LEAVING_SCRIPT_SHARE)
-            return [self._leaving_script(), self._modelled()] if leaves else [self._modelled()]
+            return self._with_leaving_script() if leaves else [self._modelled()]
         if drawn < 0.55:
             return [self._of_session()]
         if drawn < 0.62:
@@ -220,10 +222,13 @@ class Stream:
         calls = sorted([self._modelled(kind) for _ in range(6)], key=lambda each: -len(each.argv))
         return [each._replace(argv=(b"EVAL", CALL.encode(), b"1", each.argv[1], *each.argv)) for each in calls]
 
-    def _leaving_script(self) -> Sent:
-        """Return a call that declares the wrong key. Its text is new, so no node expects it to leave its shard."""
-        call, number = self._modelled(), self._scripts.randrange(1 << 30)
-        return call._replace(argv=(b"EVAL", b"%b --%d" % (CALL.encode(), number), b"1", b"%d" % number, *call.argv))
+    def _with_leaving_script(self) -> list[Sent]:
+        """Return a script that declares the wrong key, and another command. The script's text is new, so no node
+        expects it to leave its shard."""
+        number, increment = self._scripts.randrange(1 << 30), self._plain(b"INCR", self._counter)
+        call, later = (increment, increment) if number % 2 else (self._modelled(), self._modelled())
+        argv = (b"EVAL", b"%b --%d" % (CALL.encode(), number), b"1", b"%d" % number, *call.argv)
+        return [call._replace(argv=argv), later]
 
     def _modelled(self, kind: str = "") -> Sent:
         random, clients = self._random, self._clients
@@ -337,6 +342,10 @@ class Stream:
         """Check a reply against the session state, or update that state."""
         facts, words = self._facts, [word.upper() for word in sent.argv]
         match words:
+            case [*_, b"INCR", _] if sent.argv[-1] == self._counter:
+                if facts.sure and facts.database == 0 and self._cluster.invariants.acknowledged_is_durable:
+                    self._require(sent, reply, isinstance(reply, int) and reply > self._count)
+                    self._count = reply
             case [b"ECHO", _]:
                 self._require(sent, reply, reply == sent.argv[1])
             case [b"SELECT", _] if reply == b"OK":

@@ -64,7 +64,7 @@ class CrossShardRequests:
 
     def keeps_order(self, session: Session) -> bool:
         """Whether a session's pipelined commands take effect in order across shards."""
-        return self._node.settings.pipeline_order == "strict" and self.serves(session)
+        return (self._node.settings.pipeline_order == "strict" or session.has_scripts) and self.serves(session)
 
     def expects_other_shards(self, session: Session, command: Command, argv: list[bytes]) -> bool:
         """Whether a client's script, or EXEC with scripts, should go to the coordinator whatever keys it declares: it

@@ -6,6 +6,7 @@ It neither validates nor admits them. Calls whose shard depends on more than the
 from __future__ import annotations
 
 from itertools import takewhile
+from operator import itemgetter
 
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import BEGINS_QUEUE, EXECUTES_QUEUE, WATCHES
@@ -19,6 +20,7 @@ from redraft.node.sessions.session import Session
 from redraft.slots import key_slot, slots_of
 
 _SESSION = Kind.SESSION  # an enum member lookup costs as much as a call
+_NAME = itemgetter(0)
 
 
 def _is_single_key(command: Command) -> bool:
@@ -65,6 +67,13 @@ class ShardLocator:
                 return None
             shard = found
         return None if in_multi or shard == FROZEN else shard
+
+    def has_scripts(self, session: Session, commands: list[list[bytes]]) -> bool:
+        """Whether any call may use keys that it does not name."""
+        if not (others := {*map(_NAME, commands)}.difference(self.key_positions)):
+            return False
+        called = (session.maybe_command(self._table, argv) for argv in commands if argv[0] in others)
+        return any(each is not None and each.has_inner_calls for each in called)
 
     def _shard_of_call(self, session: Session, command: Command, argv: list[bytes]) -> int | None:
         """The shard of a data command with any number of keys, if it is expected to use just one."""

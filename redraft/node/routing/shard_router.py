@@ -5,7 +5,8 @@ replies in order across shards (`session`). Keyless commands that do not span al
 
 * A command, transaction or pipeline that spans shards goes to the coordinator (`cross_shard`). A transaction's shards
   are determined at EXEC, so earlier commands are dispatched first.
-* A command waits for the session's pending writes in other shards, unless `pipeline-order` is relaxed.
+* A command waits for the session's pending writes in other shards, unless `pipeline-order` is relaxed. Even then, a
+  script and the commands around it keep their order, since it may use any shard.
 * With `redirect moved`, clients route by slot, and keys in several slots fail with CROSSSLOT. Below feature level 20,
   so does anything that `scatter_gather` cannot split.
 * A proxy session's commands go to its own shard, since the client's node has already routed them. If slots move while
@@ -130,6 +131,9 @@ class ShardRouter:
                 if self._node.shards[owner].holds_lease or not self._batch_reads(session, commands, owner):
                     self._dispatch(owner, session, commands, packed, permit)
                 return
+        if self._node.settings.pipeline_order == "relaxed" and not self._note_scripts(session, commands):
+            session.defer(commands)
+            return
         shard_index = self._locator.only_shard(session, commands)
         if session.unread and (shard_index is None or len(commands) < FEW_COMMANDS):
             extended = self._read_ahead(session, commands)
@@ -139,6 +143,17 @@ class ShardRouter:
             self._route_spanning(session, commands, packed, permit)
         elif self._node.shards[shard_index].holds_lease or not self._batch_reads(session, commands, shard_index):
             self._dispatch_located(shard_index, session, commands, packed, permit)
+
+    def _note_scripts(self, session: Session, commands: list[list[bytes]]) -> bool:
+        """Update `Session.has_scripts`. Returns False if the commands must wait for pending writes, which may be in
+        several shards."""
+        if session.has_scripts and (session.segments or session.multi):
+            return True
+        has_scripts = self._cross_shard.serves(session) and self._locator.has_scripts(session, commands)
+        if has_scripts and session.segments:
+            return False
+        session.has_scripts = has_scripts
+        return True
 
     def _dispatch_located(
         self, shard: int, session: Session, commands: list[list[bytes]], packed: bytes | None, permit: ReadPermit | None

@@ -98,6 +98,7 @@ class Session:
         "fast_path",
         "flags",
         "forwarding",
+        "has_scripts",
         "held_messages",
         "id",
         "is_internal",
@@ -195,6 +196,8 @@ class Session:
         """The number of its acknowledged cross-shard operations that a shard has yet to apply."""
         self.pipelined_keys: set[tuple[int, bytes]] | None = None
         """The keys that the last of those writes, if the client has sent several commands at a time."""
+        self.has_scripts = False
+        """With `pipeline-order relaxed`, whether its unfinished commands may include a script."""
         self.unconfirmed = 0
         """The number of its commands that later ones wait for (`peer_barrier`, `exec_undo`)."""
         self.shard_index = 0

@@ -1,4 +1,4 @@
-"""The replies to calls that are handed over to the coordinator precede those of the session's later commands."""
+"""Calls that are handed over to the coordinator keep their place among the session's commands and replies."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from redraft.error_codes import NO_LEADER
 from redraft.node.forwarding.forwarder import HOLD_MS
 from support.cross_shard import LAYOUTS, A, B, C, D, key_in, run, sharded_fleet, start
-from support.fleet import RAFT_TICK_MS
+from support.fleet import RAFT_TICK_MS, say
 from support.processes import ReplyError
 
 OTHER = key_in(2, "other")
@@ -39,10 +39,34 @@ def test_a_script_that_leaves_its_shard_is_answered_first(layout, order, later, 
 def test_the_write_of_a_deposed_leader_is_answered_before_a_later_failure():
     fleet = sharded_fleet(pipeline_order="relaxed")
     fleet.cut(1)
-    start(fleet, f"SET {key_in(0, 'first')} 1")  # stays in flight, so that the script is not proposed
+    start(fleet, f"SET {key_in(0, 'first')} 1")  # stays in flight, so that the next write is not proposed
     fleet.tick_all()
-    client = start(fleet, f"EVAL \"return redis.call('incr', KEYS[1])\" 1 {A}", f"GET {B}")
+    client = start(fleet, f"INCR {A}")
+    client.ask(f"GET {B}")
     fleet.pass_time(HOLD_MS + RAFT_TICK_MS)
     fleet.heal()
     fleet.pass_time(HOLD_MS)
     assert client.replies() == [1, ReplyError(NO_LEADER)]
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+@pytest.mark.parametrize("is_one_chunk", [True, False])
+@pytest.mark.parametrize("key", [C, D])
+@pytest.mark.parametrize("form", ["{} 1 {}", "{} 0 {}", "MULTI|{} 1 {}|EXEC", "REDRAFT ONCE name {} 1 {}"])
+def test_relaxed_order_holds_for_the_undeclared_keys_of_a_script(layout, is_one_chunk, key, form):
+    fleet = sharded_fleet(layout, pipeline_order="relaxed")
+    script = form.format(f"EVAL \"return redis.call('append', '{key}', 2)\"", A)
+    lines = [f"APPEND {key} 1", *script.split("|"), f"APPEND {key} 3", f"GET {key}"]
+    client = fleet[1].connect()
+    for chunk in ["\r\n".join(lines)] if is_one_chunk else lines:
+        client.send(f"{chunk}\r\n".encode())
+    fleet.settle()
+    assert client.replies()[-2:] == [3, b"123"]
+
+
+def test_a_relaxed_pipeline_of_scripts_is_one_transaction_and_later_ones_need_none():
+    fleet = sharded_fleet("one node", pipeline_order="relaxed")
+    client, statistics = fleet[1].connect(), fleet[1].node.transactions.statistics
+    scripts = [f"EVAL return(redis.call('incr',KEYS[1])) 1 {key}" for key in (A, B, C, D)]
+    assert (say(fleet, client, *scripts), statistics.commits) == ([1] * 4, 1)
+    assert (say(fleet, client, *[f"INCR {key}" for key in (A, B, C, D)]), statistics.commits) == ([2] * 4, 1)

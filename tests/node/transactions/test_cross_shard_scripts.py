@@ -72,7 +72,7 @@ def random_lines(random, tag, own):
             *[f'EVAL "{write}" 1 {home} {other}'] * 4, f'EVAL_RO "{read}" 1 {home} {other}',
             f'REDRAFT ONCE {own}{tag} EVAL "{write}" 1 {home} {other}', f"SET {home} {random.randrange(99)}",
             f"INCRBY {home} 100", f"GET {home}", f"DEL {home}x", "PING", f"SELECT {random.randrange(2)}",
-            f"INCR {third}", f"GET {third}",
+            f"INCR {third}", f"GET {third}", f"INCRBY {away} 100",
         ])  # fmt: skip
 
     lines = []
