@@ -70,10 +70,15 @@ class ShardLocator:
 
     def has_scripts(self, session: Session, commands: list[list[bytes]]) -> bool:
         """Whether any call may use keys that it does not name."""
-        if not (others := {*map(_NAME, commands)}.difference(self.key_positions)):
+        names = {*map(_NAME, commands)}.difference(self.key_positions)
+        if not (names := {*filter(self._may_name_script, names)}):
             return False
-        called = (session.maybe_command(self._table, argv) for argv in commands if argv[0] in others)
-        return any(each is not None and each.has_inner_calls for each in called)
+        called = (session.maybe_command(self._table, argv) for argv in commands if argv[0] in names)
+        return any(each is not None and (each.runs_script or each.is_speculative) for each in called)
+
+    def _may_name_script(self, name: bytes) -> bool:
+        command = self._table.by_name.get(name)
+        return command is None or command.has_inner_calls or bool(command.subcommands)
 
     def _shard_of_call(self, session: Session, command: Command, argv: list[bytes]) -> int | None:
         """The shard of a data command with any number of keys, if it is expected to use just one."""

@@ -147,9 +147,10 @@ class ShardRouter:
     def _note_scripts(self, session: Session, commands: list[list[bytes]]) -> bool:
         """Update `Session.has_scripts`. Returns False if the commands must wait for pending writes, which may be in
         several shards."""
-        if session.has_scripts and (session.segments or session.multi):
+        if not self._cross_shard.serves(session) or (session.has_scripts and (session.segments or session.multi)):
+            session.has_scripts = True
             return True
-        has_scripts = self._cross_shard.serves(session) and self._locator.has_scripts(session, commands)
+        has_scripts = self._locator.has_scripts(session, commands)
         if has_scripts and session.segments:
             return False
         session.has_scripts = has_scripts

@@ -196,8 +196,8 @@ class Session:
         """The number of its acknowledged cross-shard operations that a shard has yet to apply."""
         self.pipelined_keys: set[tuple[int, bytes]] | None = None
         """The keys that the last of those writes, if the client has sent several commands at a time."""
-        self.has_scripts = False
-        """With `pipeline-order relaxed`, whether its unfinished commands may include a script."""
+        self.has_scripts = True
+        """Whether its unfinished commands may include a script. Only `pipeline-order relaxed` ever checks them."""
         self.unconfirmed = 0
         """The number of its commands that later ones wait for (`peer_barrier`, `exec_undo`)."""
         self.shard_index = 0

@@ -41,12 +41,13 @@ def test_the_write_of_a_deposed_leader_is_answered_before_a_later_failure():
     fleet.cut(1)
     start(fleet, f"SET {key_in(0, 'first')} 1")  # stays in flight, so that the next write is not proposed
     fleet.tick_all()
-    client = start(fleet, f"INCR {A}")
+    client = start(fleet, "PING")  # shows the router that the session has no script
+    client.ask(f"INCR {A}")
     client.ask(f"GET {B}")
     fleet.pass_time(HOLD_MS + RAFT_TICK_MS)
     fleet.heal()
     fleet.pass_time(HOLD_MS)
-    assert client.replies() == [1, ReplyError(NO_LEADER)]
+    assert client.replies() == [b"PONG", 1, ReplyError(NO_LEADER)]
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
@@ -69,4 +70,20 @@ def test_a_relaxed_pipeline_of_scripts_is_one_transaction_and_later_ones_need_no
     client, statistics = fleet[1].connect(), fleet[1].node.transactions.statistics
     scripts = [f"EVAL return(redis.call('incr',KEYS[1])) 1 {key}" for key in (A, B, C, D)]
     assert (say(fleet, client, *scripts), statistics.commits) == ([1] * 4, 1)
-    assert (say(fleet, client, *[f"INCR {key}" for key in (A, B, C, D)]), statistics.commits) == ([2] * 4, 1)
+    later = [*[f"INCR {key}" for key in (A, B, C, D)], "SCRIPT EXISTS 00"]
+    assert (say(fleet, client, *later), statistics.commits) == ([2, 2, 2, 2, [0]], 1)
+
+
+@pytest.mark.parametrize(
+    ("order", "before", "change"),
+    [
+        ("strict", "PING", "CONFIG SET pipeline-order relaxed"),
+        ("relaxed", "CLIENT REDIRECT moved", "CLIENT REDIRECT proxy"),
+    ],
+)
+def test_a_script_keeps_its_place_behind_a_change_of_mode(order, before, change):
+    fleet = sharded_fleet(pipeline_order=order)
+    client = fleet[1].connect()
+    say(fleet, client, before)
+    script = f"EVAL return(redis.call('append','{C}',1)) 1 {A}"
+    assert say(fleet, client, change, script, f"APPEND {C} 2", f"GET {C}") == [b"OK", 1, 2, b"12"]
