@@ -69,7 +69,7 @@ class ShardLocator:
         return None if in_multi or shard == FROZEN else shard
 
     def has_scripts(self, session: Session, commands: list[list[bytes]]) -> bool:
-        """Whether any call may use keys that it does not name."""
+        """Whether any call may use keys that it does not name, or changes the scripts or functions."""
         names = {*map(_NAME, commands)}.difference(self.key_positions)
         if not (names := {*filter(self._may_name_script, names)}):
             return False

@@ -131,7 +131,9 @@ class ShardRouter:
                 if self._node.shards[owner].holds_lease or not self._batch_reads(session, commands, owner):
                     self._dispatch(owner, session, commands, packed, permit)
                 return
-        if self._node.settings.pipeline_order == "relaxed" and not self._note_scripts(session, commands):
+        if self._node.settings.pipeline_order == "strict":
+            session.has_scripts = True  # the setting may change before these commands end
+        elif not self._note_scripts(session, commands):
             session.defer(commands)
             return
         shard_index = self._locator.only_shard(session, commands)

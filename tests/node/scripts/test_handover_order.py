@@ -78,6 +78,7 @@ def test_a_relaxed_pipeline_of_scripts_is_one_transaction_and_later_ones_need_no
     ("order", "before", "change"),
     [
         ("strict", "PING", "CONFIG SET pipeline-order relaxed"),
+        ("relaxed", "CONFIG SET pipeline-order strict", "CONFIG SET pipeline-order relaxed"),
         ("relaxed", "CLIENT REDIRECT moved", "CLIENT REDIRECT proxy"),
     ],
 )
