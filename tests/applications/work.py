@@ -11,6 +11,8 @@ USES_DEFAULTS = bool(os.environ.get("DEFAULT_SETTINGS"))
 URL = os.environ["REDIS_URL"] + ("" if USES_DEFAULTS else "?retry_on_timeout=yes")
 """Makes redis-py retry after a broken connection, which most libraries would otherwise treat as a failed job or
 lock."""
+UNDER_WAY = 30
+"""The number of completed jobs after which the faults begin."""
 SCALE = int(os.environ["SCALE"])
 NOTES = Path("done")
 TIMEOUT_SECONDS = 100
@@ -38,11 +40,11 @@ def noted() -> list[int]:
 
 
 def follow(jobs: int) -> list[int]:
-    """Wait for the given number of distinct jobs, announcing the first thirty, and return all completions."""
+    """Wait for the given number of distinct jobs, announcing the first few, and return all completions."""
     is_reported = False
     last, changed = 0, time.monotonic()
     while (different := len({*noted()})) < jobs:
-        if different >= 30 and not is_reported:
+        if different >= UNDER_WAY and not is_reported:
             announce()
             is_reported = True
         if different != last:
