@@ -78,6 +78,7 @@ A write's handler sees only the levels that have an entry format (`shard.entry`)
 | 36    | Several clients' reads or scripts are forwarded together   | node.forwarding.shared_calls             |
 | 36    | Splits follow sampled requests, and can be undone          | sharding.placement.auto_split            |
 | 36    | RESTORE accepts newer RDB versions; entry format 8         | rdb.payload                              |
+| 36    | Filters, sketches, time series and vector sets             | datatypes                                |
 """
 
 FIRST = 1
@@ -142,6 +143,7 @@ OUTGOING_STREAM = 35
 SHARED_CALLS = 36
 SAMPLED_SPLITS = 36
 NEWER_RDB = 36
+MODULE_TYPES = 36
 NEWEST = 36
 """The highest level this version supports."""
 

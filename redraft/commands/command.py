@@ -152,6 +152,14 @@ UNCHECKED_PAGED_BYTES = 8 << 20
 """A write may always hold this much of paged values, since a full node must accept the removals that free memory."""
 
 
+class RefusedWriteError(CommandError):
+    """The error of a write that must not reach the log, such as one that asks for an absurd size.
+
+    If a write's estimate raises it, the leader executes the write speculatively, and logs it only if it succeeds.
+    The handler must raise the same error.
+    """
+
+
 class Growth(NamedTuple):
     """How to estimate a write whose size is not bounded by its request (`commands.growth`)."""
 
@@ -169,7 +177,10 @@ class Growth(NamedTuple):
     def bytes_for(self, context: Any, argv: list[bytes]) -> int:
         """What a call would allocate in the context's database now; 0 if it would fail."""
         size = self.paged_bytes(context, argv)
-        return size if size > UNCHECKED_PAGED_BYTES else self.stored_bytes(context, argv)
+        try:
+            return size if size > UNCHECKED_PAGED_BYTES else self.stored_bytes(context, argv)
+        except RefusedWriteError:
+            return 0
 
     def paged_bytes(self, context: Any, argv: list[bytes]) -> int:
         """Like `bytes_for`, by `paged` alone."""
@@ -179,9 +190,11 @@ class Growth(NamedTuple):
             return 0
 
     def stored_bytes(self, context: Any, argv: list[bytes]) -> int:
-        """Like `bytes_for`, by `estimate` alone."""
+        """Like `bytes_for`, by `estimate` alone. Raises RefusedWriteError."""
         try:
             return self.estimate(context, argv) if self.applies is None or self.applies(argv) else 0
+        except RefusedWriteError:
+            raise
         except CommandError:
             return 0
 

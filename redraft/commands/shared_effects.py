@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from redraft.commands.command import Reply
 from redraft.commands.context import Context
-from redraft.commands.effect_buffer import TRANSLATION, EffectBuffer
+from redraft.commands.effect_buffer import MODULES, TRANSLATION, EffectBuffer
 
 
 def effects_of(context: Context) -> EffectBuffer:
@@ -16,6 +16,11 @@ def effects_of(context: Context) -> EffectBuffer:
 def record_newer_command(context: Context, argv: list[bytes], reply: Reply) -> None:
     """Record a call of a command that Redis 7.0 lacks, so that it is converted or left out for a Redis replica."""
     context.add_effect(argv[0].upper(), *argv[1:], needs=TRANSLATION)
+
+
+def record_module_call(context: Context, argv: list[bytes], reply: Reply) -> None:
+    """Record a call as it is, for followers that have the modules of Redis 8."""
+    context.add_effect(*argv, needs=MODULES)
 
 
 def record_string(context: Context, argv: list[bytes], reply: Reply) -> None:

@@ -58,7 +58,8 @@ class DataType:
     """Converts decoded content to a value. Raises CommandError if the content is invalid."""
     restored_bytes: Callable[[bytes, int], int | None] = lambda _body, _size: None
     """Takes an encoded value and its decompressed size, and estimates what RESTORE allocates. Returns None if
-    decompression is the only cost. May raise IndexError or PayloadError."""
+    decompression is the only cost. May raise IndexError or PayloadError, or RefusedWriteError to keep an invalid
+    payload out of the log."""
 
     follower_needs: int = 0
     """The flags of `keyspace.replication.Needs` that a follower needs to store a value."""

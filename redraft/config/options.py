@@ -425,6 +425,9 @@ _EFFECTIVE = (
     _row(RAFT, "repl-json", Bool(), "no",
          "Whether all Redis and Valkey replicas have a JSON module. Otherwise they are refused while the data has "
          "JSON documents."),
+    _row(RAFT, "repl-modules", Bool(), "no",
+         "Whether all Redis replicas have the other modules of Redis 8. Otherwise they are refused while the data has "
+         "values of these modules' types, such as Bloom filters."),
     _row(RAFT, "repl-timeout", Int(1), "60",
          "Seconds after which the link to a Redis replica is closed if the replica is silent, or if this node cannot "
          "reach the leaders of all shards."),

@@ -128,6 +128,7 @@ class Settings:
     min_replicas_max_lag: int
     repl_format: str
     repl_json: bool
+    repl_modules: bool
     repl_timeout: int
     latency_monitor_threshold: int
     latency_tracking: bool

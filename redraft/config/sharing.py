@@ -25,7 +25,8 @@ SHARED = frozenset({
     "notify-keyspace-events", "maxmemory-policy", "once-window", "once-limit", "archive-keep",
     "heartbeat-interval", "election-timeout", "node-stall-timeout", "max-clock-drift",
     "min-replicas-to-write", "min-replicas-max-lag", "auto-split", "auto-split-load", "auto-spread", "auto-rebalance",
-    "node-gone-after", "repl-format", "repl-json", *[each.name for each in OPTIONS if each.section == ENCODINGS],
+    "node-gone-after", "repl-format", "repl-json", "repl-modules",
+    *[each.name for each in OPTIONS if each.section == ENCODINGS],
 })  # fmt: skip
 CLUSTER_ONLY = ("replicas", "recommended")
 """CONFIG SET changes these in the cluster's metadata, not at one node."""

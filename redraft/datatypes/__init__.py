@@ -10,15 +10,13 @@ feature may import it, which `lint-imports` enforces. Loading has two stages:
 
 1. Create a package here, add it to `PACKAGES`, and add a contract like that of `json` to `pyproject.toml`.
 2. Add a feature level to `levels.py`, since older nodes can neither execute the commands nor decode the values.
-3. Write the value class. Flushing, cold storage, migration, COPY and lazy freeing use only its interface, `Value`
-   (`values/value.py`). Give it an unused `tag` from 11 to 31, and the class method `decoded_bytes`. These are optional:
-
-   * `Divisible` lets a large value migrate in portions.
-   * `Trackable`, with `tracks_itself = True`, lets a script's writes be rolled back without a copy of the value. It is
-     not needed if `copy` shares the members.
-   * Without a paged form (`values/paged`), a value is loaded and flushed whole.
+3. Write the value class, with an unused `tag` from 18 to 31. Derive it from `Composite` (`values/composite.py`), which
+   stores a header and some sequences of byte strings. Flushing, paging, migration, COPY and rollback then need no more
+   code. A type that does not fit this, as a JSON document, implements `Value` (`values/value.py`) and the class method
+   `decoded_bytes` itself, and is loaded and flushed whole.
 4. Write the RDB form: a `ModuleType` that decodes it (`rdb/module_values.py`), and a subclass of `ModuleContent`
-   (`rdb/contents.py`) that encodes and displays it. DUMP, RESTORE, import, export and `redraft image dump` use these.
+   (`rdb/contents.py`) that encodes and displays it. `rdb/module_items.py` has the primitives.
+   DUMP, RESTORE, import, export and `redraft image dump` use this form.
 5. Declare the commands in the package's `commands` module or subpackage, at the new level. `commands/__init__.py`
    explains declarations. Keyspace events of module types have the class `d`. Remove the commands and their ACL category
    from the list of unsupported ones, `commands/absent.py`.

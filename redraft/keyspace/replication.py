@@ -190,6 +190,8 @@ class Needs(enum.IntFlag):
     """No commands express them."""
     REDIS_JSON = 16
     """A command that only Redis's JSON module has."""
+    MODULES = 32
+    """The other modules that Redis 8 includes."""
 
 
 class Effects(msgspec.Struct, array_like=True, gc=False):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 
-from redraft.rdb import extent, hash_templates, lzf, module_values, types
+from redraft.rdb import extent, hash_templates, lzf, module_items, module_values, types
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.payload import FOOTER_BYTES
 from redraft.rdb.skipping import without_key_metadata
@@ -33,8 +33,9 @@ def expanded_bytes(payload: bytes) -> int:
         payload = without_key_metadata(payload)
         kind = payload[0]
         at = 1 + TIME_BYTES * (kind in (types.HASH_WITH_TTLS, types.HASH_LISTPACK_WITH_TTLS))
-        if module_type := module_values.maybe_type_of(payload):
-            return min(module_type.expanded_bytes(payload), lzf.MAX_EXPANSION * len(payload))
+        if module_values.maybe_type_of(payload):
+            size = module_items.total_over_strings(payload, module_values.PREFIX_BYTES, expanded_string_bytes)
+            return min(size, lzf.MAX_EXPANSION * len(payload))
         if kind in hash_templates.SELF_CONTAINED:
             size = sum(_template_strings(payload))
         elif kind not in extent.MEMBERS and kind not in _STREAMS:

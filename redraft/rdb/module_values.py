@@ -31,9 +31,6 @@ class ModuleType:
     """The versions of the encoding that `read` accepts."""
     read: Callable[[Reader, int], ModuleContent]
     """Decodes what follows the type id, given the version. Raises PayloadError."""
-    expanded_bytes: Callable[[bytes], int]
-    """Estimates what decompressing an encoded value allocates (`rdb.expansion`), without decoding it. May raise
-    IndexError or PayloadError."""
 
 
 _BY_PREFIX: dict[bytes, ModuleType] = {}

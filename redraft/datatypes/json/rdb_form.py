@@ -15,19 +15,16 @@ import msgspec
 
 from redraft.datatypes.json.document import Document
 from redraft.datatypes.json.text import LARGE_BYTES, MAX_DOCUMENT_BYTES, parse, tree_bytes
-from redraft.rdb import module_values
+from redraft.rdb import module_items, module_values
 from redraft.rdb.contents import ModuleContent
 from redraft.rdb.errors import PayloadError
-from redraft.rdb.expansion import expanded_string_bytes
 from redraft.rdb.module_values import PREFIX_BYTES, ModuleType
 from redraft.rdb.reader import Reader
-from redraft.rdb.writer import length, string
 
 TYPE_NAME = Document.type_name.decode()
 TEXT_VERSION = 3
 CBOR_VERSION = 4
 TEXT_PREFIX = module_values.prefix(TYPE_NAME, TEXT_VERSION)
-_STRING_ITEM = 5
 _MAX_DEPTH = 128
 _BFLOAT16_ARRAY = 65536
 _SIMPLE = {20: False, 21: True, 22: None}
@@ -43,7 +40,7 @@ class JsonContent(ModuleContent):
         return self.text
 
     def encode(self) -> bytes:
-        return TEXT_PREFIX + length(_STRING_ITEM) + string(self.text) + length(0)
+        return TEXT_PREFIX + module_items.string(self.text) + module_items.END
 
     def display(self) -> bytes:
         return self.text
@@ -71,21 +68,15 @@ def restored_bytes(body: bytes, size: int) -> int | None:
     return size * tree_bytes(b"[]")  # each byte of CBOR may be a container
 
 
-def _expanded_bytes(body: bytes) -> int:
-    return expanded_string_bytes(body, PREFIX_BYTES + len(length(_STRING_ITEM)))
-
-
 def _read(reader: Reader, version: int) -> JsonContent:
     """Decode a value after its type id, without validating the text. Raises PayloadError."""
-    if reader.length() != _STRING_ITEM:
-        raise PayloadError("a JSON value does not start with a string")
-    data = reader.string()
-    if reader.length():
-        raise PayloadError("a JSON value has more than one string")
+    items = module_items.ItemReader(reader)
+    data = items.string()
+    items.end()
     return JsonContent(data if version == TEXT_VERSION else msgspec.json.encode(_item(Reader(data), 0)))
 
 
-RDB_TYPE = ModuleType(TYPE_NAME, (TEXT_VERSION, CBOR_VERSION), _read, _expanded_bytes)
+RDB_TYPE = ModuleType(TYPE_NAME, (TEXT_VERSION, CBOR_VERSION), _read)
 
 
 def _item(reader: Reader, depth: int) -> Any:

@@ -7,6 +7,6 @@ same order, and encodes to the same record. So each replica converts values on i
 The object itself is the *header*. It stays in memory like a key, and is the key's record in the image (`header`).
 
 Start with `list`, which is a single tree, and then read `header`. `set`, `hash` and `sorted_set` build on `members`.
-`stream` keeps its entries in `stream_nodes`. For slot migrations, `comparison` turns the difference between two
-snapshots of a value into `edits`.
+`stream` keeps its entries in `stream_nodes`. `composite` serves the types of `datatypes`. For slot migrations,
+`comparison` turns the difference between two snapshots of a value into `edits`.
 """

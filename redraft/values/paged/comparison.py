@@ -17,6 +17,7 @@ from redraft.values.btree.sorted_tree import SortedTree
 from redraft.values.btree.tree import Tree
 from redraft.values.field_times import NO_DEADLINE
 from redraft.values.paged import edits
+from redraft.values.paged.composite import PagedComposite
 from redraft.values.paged.edits import Edit
 from redraft.values.paged.groups import GROUP_POSITIONS, PagedGroupTable, group_of
 from redraft.values.paged.hash import PagedExpiringHash, PagedHash
@@ -59,6 +60,8 @@ def edits_between(old: Any, new: Any, now_ms: int, past_ms: int) -> Iterator[Edi
         return _of_list(old, new)
     if isinstance(new, PagedStream):
         return _of_stream(old, new)
+    if isinstance(new, PagedComposite):
+        return _of_composite(old, new)
     return _of_members(old, new, now_ms, past_ms)
 
 
@@ -96,10 +99,42 @@ def _of_string(old: PagedString, new: PagedString) -> Iterator[Edit | None]:
     for _, positions in differences(old_chunks, chunks):
         pairs = zip_longest(_items(old_chunks, positions), _items(chunks, positions), fillvalue=b"")
         for position, (before, after) in enumerate(pairs, positions.start):
-            for start in range(0, len(after), BLOCK_BYTES):
-                if (block := after[start : start + BLOCK_BYTES]) != before[start : start + BLOCK_BYTES]:
-                    yield edits.Write(position * new.chunk_bytes + start, block)
+            for start, block in _changed_blocks(before, after):
+                yield edits.Write(position * new.chunk_bytes + start, block)
             yield None
+
+
+def _changed_blocks(before: bytes, after: bytes) -> Iterator[tuple[int, bytes]]:
+    """The offset and contents of each block of a string that differs from its earlier state."""
+    for start in range(0, len(after), BLOCK_BYTES):
+        if (block := after[start : start + BLOCK_BYTES]) != before[start : start + BLOCK_BYTES]:
+            yield start, block
+
+
+def _of_composite(old: PagedComposite, new: PagedComposite) -> Iterator[Edit | None]:
+    yield edits.SetState(new.state())
+    for sequence, (old_items, items) in enumerate(zip(old.trees(), new.trees(), strict=True)):
+        for removed, added in differences(old_items, items):
+            paired = 0 if new.is_sorted[sequence] else min(len(removed), len(added))
+            pairs = zip(_items(old_items, removed[:paired]), _items(items, added[:paired]), strict=True)
+            for position, (before, after) in enumerate(pairs, added.start):
+                yield from _of_item(sequence, position, before, after)
+            position = added.start + paired
+            if len(removed) > paired:
+                yield edits.DeleteItems(sequence, position, added.start + len(removed))
+            for run in items.runs(position, added.stop):
+                yield edits.InsertItems(sequence, position, list(run))
+                position += len(run)
+
+
+def _of_item(sequence: int, position: int, before: bytes, after: bytes) -> Iterator[Edit | None]:
+    if before == after:
+        yield None
+    elif len(before) <= len(after):
+        yield edits.WriteItem(sequence, position, list(_changed_blocks(before, after)))
+    else:
+        yield edits.DeleteItems(sequence, position, position + 1)
+        yield edits.InsertItems(sequence, position, [after])
 
 
 def _of_list(old: PagedList, new: PagedList) -> Iterator[Edit]:

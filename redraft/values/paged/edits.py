@@ -1,7 +1,7 @@
 """The edits that turn a copy of a paged value into a later state of it. A slot migration logs them, in msgpack.
 
 They name members, ids and positions, never pages, so they have the same result on every replica. The value is valid
-after each of them. `values.paged.comparison` produces them.
+after each of them, or for a composite value at least its sequences are. `values.paged.comparison` produces them.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from redraft.values.expiring_hash import ExpiringHash, shifted_deadline
+from redraft.values.paged.composite import PagedComposite
 from redraft.values.paged.list import PagedList
 from redraft.values.paged.pending import state_of
 from redraft.values.paged.stream import PagedStream
@@ -145,9 +146,40 @@ class RemoveGroup(_Edit, tag=17):
     group: bytes
 
 
+class SetState(_Edit, tag=18):
+    """Replace the header of a composite value. This and the next three need feature level 36."""
+
+    state: bytes
+
+
+class DeleteItems(_Edit, tag=19):
+    """Delete items from a sequence of a composite value."""
+
+    sequence: int
+    start: int
+    stop: int
+
+
+class InsertItems(_Edit, tag=20):
+    """Insert items before a position of such a sequence."""
+
+    sequence: int
+    position: int
+    items: list[bytes]
+
+
+class WriteItem(_Edit, tag=21):
+    """Overwrite parts of such an item. Each part is an offset and data."""
+
+    sequence: int
+    position: int
+    parts: list[tuple[int, bytes]]
+
+
+_CompositeEdit: TypeAlias = SetState | DeleteItems | InsertItems | WriteItem
 _GroupEdit: TypeAlias = SetGroup | RemoveGroup | AddPending | RemovePending | SetTime | RemoveTime
 _StreamEdit: TypeAlias = SetHeader | SetCounters | AddNode | SetProducer | RemoveProducer | _GroupEdit
-Edit: TypeAlias = Write | Insert | Delete | SetField | AddMember | RemoveMember | _StreamEdit
+Edit: TypeAlias = Write | Insert | Delete | SetField | AddMember | RemoveMember | _StreamEdit | _CompositeEdit
 
 
 def apply(value: Any, edit: Edit, limits: Thresholds, offset_ms: int) -> None:
@@ -169,8 +201,28 @@ def apply(value: Any, edit: Edit, limits: Thresholds, offset_ms: int) -> None:
             value.put(member, score, limits)
         case RemoveMember(member):
             value.remove(member)
+        case _ if isinstance(value, PagedComposite):
+            _apply_to_composite(value, edit)
         case _:
             _apply_to_stream(value, edit)
+
+
+def _apply_to_composite(value: PagedComposite, edit: Edit) -> None:
+    match edit:
+        case SetState(state):
+            value.set_state(state)
+        case DeleteItems(sequence, start, stop):
+            value.sequences[sequence].delete(start, stop)
+        case InsertItems(sequence, _, items) if value.is_sorted[sequence]:
+            for item in items:
+                value.sequences[sequence].add(item)
+        case InsertItems(sequence, position, items):
+            value.sequences[sequence].insert_all(position, items)
+        case WriteItem(sequence, position, parts):
+            changed = bytearray(value.sequences[sequence][position])
+            for offset, data in parts:
+                changed[offset : offset + len(data)] = data
+            value.sequences[sequence][position] = bytes(changed)
 
 
 def _apply_to_stream(value: Any, edit: Edit) -> None:

@@ -18,6 +18,8 @@ from redraft.values.btree.kinds import Kind
 from redraft.values.btree.paged import Paged, T
 from redraft.values.btree.store import PageStore
 from redraft.values.btree.tree import Root
+from redraft.values.composite import Composite
+from redraft.values.paged.composite import paged_class
 from redraft.values.paged.hash import PagedExpiringHash, PagedHash
 from redraft.values.paged.list import PagedList
 from redraft.values.paged.set import PagedSet
@@ -31,9 +33,14 @@ _CLASSES: dict[int, type[Paged]] = {each.tag: each for each in _TYPES}
 _decode = msgspec.msgpack.Decoder(tuple[int, Any, list[Root | None]]).decode
 
 
+def _maybe_class(tag: int) -> type[Paged] | None:
+    plain_class = codec.COLLECTIONS.get(tag, object)
+    return paged_class(plain_class) if issubclass(plain_class, Composite) else _CLASSES.get(tag)
+
+
 def maybe_paged(value: AnyValue, store: PageStore) -> Value | None:
     """The paged form of a plain value, or None if its type has none."""
-    cls = _CLASSES.get(codec.TAG_STRING if isinstance(value, (bytes, bytearray)) else value.tag)
+    cls = _maybe_class(codec.TAG_STRING if isinstance(value, (bytes, bytearray)) else value.tag)
     return None if cls is None else cast(Value, cls.of_plain(value, store))
 
 
@@ -63,7 +70,9 @@ def decode(record: bytes, store: PageStore) -> tuple[AnyValue, int | None]:
         def open_tree(cls: Callable[..., T], kind: Kind[Any]) -> T:
             return cls(store, kind, roots.pop(0))
 
-        return cast(Value, _CLASSES[tag].restore(state, open_tree)), codec.deadline_of(record)
+        if (paged := _maybe_class(tag)) is None:
+            raise LookupError(f"the type {tag} has no paged form")
+        return cast(Value, paged.restore(state, open_tree)), codec.deadline_of(record)
     except (msgspec.DecodeError, LookupError, TypeError) as error:
         raise CorruptDataError(f"the header of a large value is corrupt: {error}") from error
 

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Generator, Iterable, Iterator
+from functools import reduce
+from operator import or_
+from typing import cast
 
 import msgspec
 
@@ -21,6 +24,7 @@ from redraft.rdb.file import OMITTED
 from redraft.rdb.formats import Feature, Format, features_of
 from redraft.values import codec
 from redraft.values.btree.paged import Paged
+from redraft.values.value import Value
 
 CHUNK_BYTES = 256 << 10
 _TAGS_WITH_FEATURES = (codec.TAG_EXPIRING_HASH, codec.TAG_STREAM, codec.TAG_PAGED)
@@ -31,9 +35,10 @@ class Requirements(msgspec.Struct, frozen=True, array_like=True):
 
     features: frozenset[Feature] = frozenset()
     json: bool = False
+    modules: bool = False
 
     def __or__(self, other: Requirements) -> Requirements:
-        return Requirements(self.features | other.features, self.json or other.json)
+        return Requirements(self.features | other.features, self.json or other.json, self.modules or other.modules)
 
 
 def requirements_of(checkpoints: Iterable[Checkpoint], now_ms: int, *, allows_lost: bool = False) -> Requirements:
@@ -44,9 +49,11 @@ def requirements_of(checkpoints: Iterable[Checkpoint], now_ms: int, *, allows_lo
             for _, _, record in (scan := Scan(contents)).records(allows_lost=allows_lost):
                 tags.add(tag := record[0] & codec.TYPE_MASK if record else codec.TAG_STRING)
                 if tag in _TAGS_WITH_FEATURES:
-                    features |= features_in(scan.decode(record)[0], now_ms)
-    needs_json = any(BY_TAG[tag].follower_needs & Needs.JSON for tag in tags if tag in BY_TAG)
-    return Requirements(frozenset(features), needs_json)
+                    value = scan.decode(record)[0]
+                    features |= features_in(value, now_ms)
+                    tags.add(cast(Value, value).tag)  # differs for a paged value
+    needs = reduce(or_, [BY_TAG[tag].follower_needs for tag in tags if tag in BY_TAG], 0)
+    return Requirements(frozenset(features), bool(needs & Needs.JSON), bool(needs & Needs.MODULES))
 
 
 def chunks(checkpoint: Checkpoint, parts: RdbContents, rdb_format: Format, now_ms: int) -> Generator[bytes, None, None]:

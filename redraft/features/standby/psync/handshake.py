@@ -20,6 +20,10 @@ from redraft.rdb.formats import Feature, Format
 EOF, PSYNC2, REDIS_8, IMPORTER = _CAPABILITIES = b"eof", b"psync2", b"rdb-channel-repl", b"redraft"
 MAX_HOST_BYTES = 255
 _LACKS_JSON = "the data has JSON documents: delete them, or set repl-json yes if all replicas have a JSON module"
+_LACKS_MODULES = (
+    "the data has values of a module's type, such as Bloom filters: delete them, or set repl-modules yes if all "
+    "replicas have the modules of Redis 8"
+)
 _LACKS_FIELD_TTLS = (
     "the data has hash fields with TTLs: use Redis 8 or Valkey 9, or set repl-format redis-7.4 for that release"
 )
@@ -28,7 +32,7 @@ _LACKS_FIELD_TTLS = (
 def requirements_of(needs: int) -> Requirements:
     """Those of a batch."""
     features = [Feature.FIELD_TTLS] if needs & Needs.FIELD_TTLS.value else []
-    return Requirements(frozenset(features), bool(needs & Needs.JSON.value))
+    return Requirements(frozenset(features), bool(needs & Needs.JSON.value), bool(needs & Needs.MODULES.value))
 
 
 @dataclass(slots=True)
@@ -86,5 +90,7 @@ class Handshake:
         """Raise CommandError unless it can hold some data. Newer details of streams are reduced as in an export."""
         if needed.json and self.is_server and not settings.repl_json:
             raise CommandError(f"ERR {_LACKS_JSON}")
+        if needed.modules and self.is_server and not settings.repl_modules:
+            raise CommandError(f"ERR {_LACKS_MODULES}")
         if Feature.FIELD_TTLS in needed.features - self.rdb_format(settings, needed.features).features:
             raise CommandError(f"ERR {_LACKS_FIELD_TTLS}")

@@ -7,6 +7,7 @@ A logged write must be applied by every replica and after every restart, so the 
 2. If not, the client's earlier writes are applied first, and eviction can catch up.
 3. If it still does not fit, or cannot be estimated in advance, the write is executed speculatively like a script
    (`shard.speculation`). There it is measured against the exact state that it will see, and logged only if it fits.
+   So is a write whose estimate finds it invalid (`RefusedWriteError`), which thus fails without being logged.
 
 The log therefore holds ordinary commands only, and applying it never depends on a limit.
 """
@@ -17,7 +18,7 @@ import enum
 from collections.abc import Iterable
 
 from redraft.commands import errors
-from redraft.commands.command import UNCHECKED_PAGED_BYTES, Basis, Command
+from redraft.commands.command import UNCHECKED_PAGED_BYTES, Basis, Command, RefusedWriteError
 from redraft.commands.context import Context
 from redraft.commands.lock_keys import keys_of
 from redraft.config.settings import Settings
@@ -95,10 +96,14 @@ class WriteQuota:
             elif growth.basis is Basis.KEYSPACE or (growth.basis is Basis.SOURCES and relocates):
                 is_known = False
             else:
-                own = growth.stored_bytes(self._context(database), argv)
-                if relocates:  # the target may be gone by then
-                    self._empty = self._empty or Context(Keyspace(), writes=False)
-                    own = max(own, growth.stored_bytes(self._empty, argv))
+                try:
+                    own = growth.stored_bytes(self._context(database), argv)
+                    if relocates:  # the target may be gone by then
+                        self._empty = self._empty or Context(Keyspace(), writes=False)
+                        own = max(own, growth.stored_bytes(self._empty, argv))
+                except RefusedWriteError:
+                    own = 0
+                    is_known = False
                 size += own + inflow + added if growth.basis is Basis.SOURCES else own
                 added += own
         fits = not size or batch.reserved_bytes + size <= UNCHECKED_BYTES or self._fits(size)
