@@ -14,11 +14,11 @@ The others are arrays of items, in order.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from copy import copy
-from functools import cache
 from itertools import pairwise
-from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, cast, overload
+from types import GenericAlias
+from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, overload
 
 import msgspec
 
@@ -127,10 +127,13 @@ class Composite(Generic[Header]):
     """For each sequence, whether it is sorted."""
     plain_class: ClassVar[type[Composite[Any]]]
     """The type itself. Unlike `type(value)`, this is never its paged form."""
+    _decode_first_part: ClassVar[Callable[[Payload], tuple[Any, list[int]]]]
 
     def __init_subclass__(cls) -> None:
         if "tag" in vars(cls):
             cls.plain_class = cls
+            first_part = GenericAlias(tuple, (cls.header_class, list[int]))
+            cls._decode_first_part = msgspec.msgpack.Decoder(first_part).decode
 
     def __init__(self, header: Header, sequences: Sequence[Items] = ()) -> None:
         """Without `sequences`, they are all empty."""
@@ -174,7 +177,7 @@ class Composite(Generic[Header]):
     def decode(cls, payload: Payload) -> Self:
         bodies = parts(payload, 0)
         try:
-            header, lengths = _header_decoder(cls).decode(next(bodies, b""))
+            header, lengths = cls._decode_first_part(next(bodies, b""))
             sequences = [ItemList() for _ in cls.is_sorted]
             for items, length in zip(sequences, lengths, strict=True):
                 while len(items) < length:
@@ -190,12 +193,11 @@ class Composite(Generic[Header]):
         """About the `memory_bytes` of the decoded value (`values.record_sizes`)."""
         bodies = parts(payload, 0)
         try:
-            header, _ = _header_decoder(cls).decode(next(bodies, b""))
-            items_bytes: int = sum([strings_bytes(items) + 8 * len(items) for items in map(_decode_items, bodies)])
+            header, _ = cls._decode_first_part(next(bodies, b""))
+            items_bytes = sum([strings_bytes(items) + 8 * len(items) for items in map(_decode_items, bodies)])
         except msgspec.DecodeError as error:
             raise CorruptDataError(f"a value of the type {cls.type_name.decode()} is corrupt: {error}") from error
-        empty: Composite[Any] = cls(header)
-        return empty.memory_bytes() + items_bytes
+        return cls(header).memory_bytes() + items_bytes
 
     def encoding(self) -> bytes:
         return b"raw"
@@ -231,9 +233,3 @@ class Composite(Generic[Header]):
     def join(self, other: Composite[Header]) -> None:
         for items, following in zip(self.sequences, other.sequences, strict=True):
             items.extend(following)
-
-
-@cache
-def _header_decoder(composite_class: type) -> msgspec.msgpack.Decoder[Any]:
-    header_class = cast(Any, composite_class).header_class
-    return msgspec.msgpack.Decoder(tuple[header_class, list[int]])  # type: ignore[valid-type]

@@ -7,6 +7,7 @@ from contextlib import closing
 
 import pytest
 
+from oracle.modules import load_options
 from support.doubles import print_like_redis_7_0
 from support.processes import Connection, RedisServer, Server
 from support.releases import server_program
@@ -93,8 +94,9 @@ def redis_version(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatc
     return version
 
 
-def _serve(release: str, directories: pytest.TempPathFactory) -> Iterator[RedisServer]:
-    real = RedisServer(directories.mktemp(release), "--enable-debug-command", "yes", program=server_program(release))
+def _serve(release: str, directories: pytest.TempPathFactory, *options: str) -> Iterator[RedisServer]:
+    program = server_program(release)
+    real = RedisServer(directories.mktemp(release), "--enable-debug-command", "yes", *options, program=program)
     yield real
     real.stop()
 
@@ -103,6 +105,12 @@ def _serve(release: str, directories: pytest.TempPathFactory) -> Iterator[RedisS
 def redis8(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
     """Redis 8.8. Skips the test if it is not installed."""
     yield from _serve("redis8", tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def redis_modules(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
+    """Redis 8.8 with its modules. Skips the test if they are not available (`oracle.modules`)."""
+    yield from _serve("redis8", tmp_path_factory, *load_options())
 
 
 @pytest.fixture(scope="session")

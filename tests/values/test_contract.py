@@ -27,6 +27,10 @@ from redraft.rdb.encode import encode
 from redraft.rdb.parts import read_parts
 from redraft.rdb.reader import Reader
 from redraft.values import codec, packed
+from redraft.values.btree.paged import Paged
+from redraft.values.btree.store import PageStore
+from redraft.values.composite import Composite
+from redraft.values.paged.header import maybe_paged
 from redraft.values.value import Value, is_divisible
 
 
@@ -66,7 +70,11 @@ SMALL, LARGE = 4, 1100
 
 every_type = pytest.mark.parametrize("tag", SAMPLES)
 every_collection = pytest.mark.parametrize("tag", sorted(codec.COLLECTIONS))
-every_type_with_members = pytest.mark.parametrize("tag", sorted(codec.COLLECTIONS.keys() - {Document.tag}))
+COMPOSITES = {tag for tag, cls in codec.COLLECTIONS.items() if issubclass(cls, Composite)}
+"""Their `len` counts items, which may hold many members or none."""
+WHOLE_VALUES = {Document.tag, *COMPOSITES}
+every_composite = pytest.mark.parametrize("tag", sorted(COMPOSITES))
+every_type_with_members = pytest.mark.parametrize("tag", sorted(codec.COLLECTIONS.keys() - WHOLE_VALUES))
 both_sizes = pytest.mark.parametrize("size", [SMALL, LARGE])
 
 
@@ -185,6 +193,22 @@ def test_speculation_does_not_copy_the_members_of_a_large_value(tag: int) -> Non
     assert allocated_bytes < 8 * len(key.value)
 
 
+@every_composite
+@both_sizes
+def test_a_paged_composite_takes_the_same_writes(tag: int, size: int) -> None:
+    plain, paged = Key(tag, size), Key(tag, size)
+    store = PageStore()
+    store.cache.page_bytes = 64
+    paged.context.db.put(b"k", maybe_paged(paged.value, store))
+    snapshot = paged.value.copy()
+    for key in plain, paged:
+        key.run(SAMPLES[tag].change)
+    paged.value.check()
+    assert isinstance(paged.value, Paged)
+    assert record(paged.value) == record(plain.value) != record(snapshot) == record(Key(tag, size).value)
+    assert content_of(paged.value).canonical() == content_of(plain.value).canonical()
+
+
 @every_type_with_members
 def test_costs_grow_with_the_members(tag: int) -> None:
     small, large = Key(tag, SMALL).value, Key(tag, LARGE).value
@@ -203,7 +227,8 @@ def test_a_value_is_freed_in_bounded_steps(tag: int) -> None:
 @pytest.mark.parametrize("tag", [tag for tag, cls in sorted(codec.COLLECTIONS.items()) if is_divisible(cls)])
 def test_portions_join_to_the_value(tag: int) -> None:
     value = Key(tag, LARGE).value
-    first, second = (codec.decode(record(value.portion(*span)))[0] for span in ((0, 600), (600, len(value))))
+    cut = len(value) * 6 // 11
+    first, second = (codec.decode(record(value.portion(*span)))[0] for span in ((0, cut), (cut, len(value))))
     first.join(second)
     first.check()
     assert content_of(first).canonical() == content_of(value).canonical()
@@ -224,7 +249,7 @@ def test_a_large_value_is_imported_in_parts(tag: int) -> None:
     content = content_of(Key(tag, LARGE).value)
     body = encode(content)
     for parts in (list(content.split()), list(read_parts(Reader(body[1:]), body[0]))):
-        assert len(parts) > 1 or tag not in codec.COLLECTIONS or tag == Document.tag
+        assert len(parts) > 1 or tag not in codec.COLLECTIONS or tag in WHOLE_VALUES
         target = Key(codec.TAG_STRING, 0)
         for chunk in chunks(b"k", body[0], parts):
             for command in chunk:
