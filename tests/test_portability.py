@@ -76,7 +76,7 @@ REVIEWED = {
     },
     "Powers of integers or fractions": {
         "datatypes/json/commands/updates.py": "**", "common/portable_math.py": "pow",
-        "values/long_double.py": "**",
+        "values/long_double.py": "**", "datatypes/probabilistic/rdb_forms/cuckoo.py": "**",
     },
     "CRC-32, the calendar, and a method of bytes": {
         "keyspace/scan_index.py": "zlib", "features/search/engine/reducers.py": "zlib", "values/scan_order.py": "zlib",
@@ -102,13 +102,14 @@ REVIEWED = {
         **{f"features/search/engine/execution/{each}.py": "numpy" for each in ("progress", "ranking", "scoring")},
         "features/search/engine/execution/excerpts.py": "numpy",
         "features/search/engine/execution/proximity.py": "numpy",
+        **{f"datatypes/probabilistic/{each}.py": "numpy" for each in ("count_min", "cuckoo_compaction")},
         "features/search/engine/index/layouts.py": "numpy",
         "features/search/engine/execution/expansions.py": "numpy rapidfuzz",
     },
     "Statistics, or not used by commands": {
         "common/addresses.py": ".isdecimal urllib", "common/clock.py": "time", "rdb/disk_join.py": "marshal sqlite3",
         "common/request_latency.py": "math.exp2 math.log2", "shard/error_counts.py": ".isprintable",
-        "datatypes/all.py": "importlib",
+        "datatypes/all.py": "importlib", "values/composite.py": "types",
         "shard/hot_keys.py": "statistics", "common/certificate_dates.py": "base64 datetime",
     },
 }  # fmt: skip

@@ -43,20 +43,18 @@ _SEARCH_NAMES_BY_REASON = {
 _SEARCH_REASONS = {name.encode(): reason for reason, names in _SEARCH_NAMES_BY_REASON.items() for name in names.split()}
 _MODULE_REASONS = {
     b"ts": "redraft has no time series type",
-    **dict.fromkeys((b"bf", b"cf", b"cms", b"topk", b"tdigest"), "redraft has no Bloom filters or sketches"),
 }
 """By the prefix of the module's commands."""
 
 _MODULE_TYPES = {
-    b"ts": "TSDB-TYPE", b"bf": "MBbloom--", b"cf": "MBbloomCF", b"cms": "CMSk-TYPE", b"topk": "TopK-TYPE",
-    b"tdigest": "TDIS-TYPE",
+    b"ts": "TSDB-TYPE",
 }  # fmt: skip
 _TYPES_BY_REASON = {
     REASONS[b"arset"]: "array", REASONS[b"vadd"]: "vectorset", REASONS[b"phset"]: "pathhash", REASONS[b"saddex"]: "set",
     REASONS[b"bitconvert"]: "bitmap", REASONS[b"zmove"]: "zset",
 }  # fmt: skip
 
-CATEGORIES = ("array", "timeseries", "bloom", "cuckoo", "cms", "topk", "tdigest")
+CATEGORIES = ("array", "timeseries")
 """The ACL categories of Redis 8 that contain only unsupported commands."""
 
 

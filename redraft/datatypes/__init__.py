@@ -34,9 +34,9 @@ which replicas meet them.
 from __future__ import annotations
 
 from redraft.commands.type_registry import DATA_TYPES
-from redraft.datatypes import json
+from redraft.datatypes import json, probabilistic
 
-PACKAGES = (json,)
+PACKAGES = (json, probabilistic)
 """Every package of this directory, in the order in which their commands are declared."""
 
 __all__ = ["DATA_TYPES", "PACKAGES"]

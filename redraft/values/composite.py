@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from copy import copy
 from itertools import pairwise
 from types import GenericAlias
-from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, overload
+from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, cast, overload
 
 import msgspec
 
@@ -203,7 +203,7 @@ class Composite(Generic[Header]):
         return b"raw"
 
     def memory_bytes(self) -> int:
-        lists: tuple[Any, ...] = self.sequences
+        lists = cast(tuple[ItemList, ...], self.sequences)
         return BASE_BYTES + self.header_bytes() + sum([list_bytes(items) + items.items_bytes for items in lists])
 
     def allocations(self) -> int:
@@ -216,7 +216,7 @@ class Composite(Generic[Header]):
         return freed
 
     def check(self) -> None:
-        lists: tuple[Any, ...] = self.sequences
+        lists = cast(tuple[ItemList, ...], self.sequences)
         for items, is_sorted in zip(lists, self.is_sorted, strict=True):
             assert items.items_bytes == strings_bytes(items)
             assert not is_sorted or all(before < after for before, after in pairwise(items))

@@ -161,7 +161,7 @@ class Observation(NamedTuple):
 
 
 def _counts(info: str) -> Counter[str]:
-    counts = Counter({code: int(count) for code, count in re.findall(r"errorstat_(\w+):count=(-?\d+)", info)})
+    counts = Counter({code: int(count) for code, count in re.findall(r"errorstat_([^:]+):count=(-?\d+)", info)})
     for name, fields in re.findall(r"cmdstat_(\S+):(\S+)", info):
         counts.update({f"{name} {field}": int(count) for field, count in re.findall(r"(\w*calls)=(-?\d+)", fields)})
     return counts

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from oracle.modules import load_options
 from oracle.test_effects_against_redis import essence
 from redraft.keyspace.replication import Effects, Needs
 from redraft.rdb import file, file_writer, payload
@@ -27,7 +28,7 @@ from support.processes import Connection, RedisServer
 from support.releases import server_program
 from support.tries import tries
 from support.world import World
-from support.write_calls import documents, run_calls
+from support.write_calls import MODULE_FIXTURES, documents, run_calls
 
 RELEASES = {
     "8.8": ("redis8", REDIS_8_8),
@@ -35,7 +36,7 @@ RELEASES = {
     "valkey": ("valkey9", VALKEY_9),
     "7.0": (None, REDIS_7_0),
 }
-GROUPS = sorted({document[b"group"].decode() for document in documents().values()} - {"json"})
+GROUPS = sorted({document[b"group"].decode() for document in documents().values()} - {"json", *MODULE_FIXTURES})
 
 
 def lasting(content: Content, rdb_format: Format) -> object:
@@ -48,13 +49,13 @@ def lasting(content: Content, rdb_format: Format) -> object:
 class LaggingReplica:
     """A real server, whose master is a socket of the test."""
 
-    def __init__(self, stack: ExitStack, directory: Path, program: str | None, rdb_format: Format) -> None:
+    def __init__(self, stack: ExitStack, directory: Path, program: str | None, rdb_format: Format, *more: str) -> None:
         self.rdb_format = rdb_format
         self._directory = directory
         listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         listener.settimeout(30)
         options = "--replicaof", "127.0.0.1", str(listener.getsockname()[1]), "--dir", str(directory)
-        server = RedisServer(directory, *options, "--repl-timeout", "3600", program=program)
+        server = RedisServer(directory, *options, "--repl-timeout", "3600", *more, program=program)
         stack.callback(server.stop)
         self._client = stack.enter_context(closing(Connection(server.port)))
         self._link = stack.enter_context(listener.accept()[0])
@@ -127,6 +128,15 @@ def test_every_write_has_the_same_result(replica, group, seed):
             for step in run_calls(source, name, seed, rounds=1, with_json=False, with_field_ttls=has_field_ttls):
                 if recorded:
                     check(source, recorded, replica, step)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("group", ["bf", "cf", "cms"])
+def test_a_replica_with_the_modules_has_the_same_filters(tmp_path, group):
+    """Redis's top-k is random, and saving changes its t-digests."""
+    with ExitStack() as stack:
+        replica = LaggingReplica(stack, tmp_path, server_program("redis8"), REDIS_8_8, *load_options())
+        test_every_write_has_the_same_result(replica, group, seed=0)
 
 
 @pytest.mark.slow(quick_cases=11)

@@ -44,6 +44,12 @@ def data(size: int) -> Iterator[tuple[object, ...]]:
         yield "PFDEBUG", "TODENSE", name
     yield "JSON.SET", "array", "$", json.dumps({"n": 1, "s": "x", "b": True, "few": [1], "all": [*numbers]})
     yield "JSON.SET", "object", "$", json.dumps(dict.fromkeys(members, 1))
+    yield "BF.INSERT", "bloom", "CAPACITY", 200 * size, "ITEMS", *members[:50]
+    yield "CF.INSERT", "cuckoo", "CAPACITY", 200 * size, "ITEMS", *members[:200]
+    yield "CMS.INITBYDIM", "sketch", 50 * size, 2
+    yield "TOPK.RESERVE", "top", 5, 25 * size, 2, 0.9
+    yield "TDIGEST.CREATE", "digest", "COMPRESSION", 2
+    yield "TDIGEST.ADD", "digest", *numbers
     yield "XGROUP", "CREATE", "stream", "g", 0, "MKSTREAM"
     yield from [("XADD", "stream", each + 1, "f", "v") for each in numbers]
     yield "XREADGROUP", "GROUP", "g", "c", "COUNT", size - 50, "STREAMS", "stream", ">"
@@ -153,6 +159,18 @@ _JSON = """JSON.SET array $.n {i} | JSON.SET object $.new{i} 1 | JSON.MSET array
     | JSON.DEBUG MEMORY array $.n | JSON.NUMINCRBY array $.n 1 | JSON.NUMMULTBY array $.n 2
     | JSON.NUMPOWBY array $.n 1 | JSON.TOGGLE array $.b | JSON.STRAPPEND array $.s '"x"' | JSON.CLEAR array $.few
     | JSON.ARRAPPEND array $.all 1 | JSON.ARRPOP array $.all"""
+_SKETCHES = """BF.RESERVE bf{run} 0.1 9 | BF.ADD bloom {i} | BF.MADD bloom a{i} b{i} | BF.INSERT bloom ITEMS c{i}
+    | BF.EXISTS bloom m1 | BF.MEXISTS bloom m1 x | BF.CARD bloom | BF.INFO bloom | BF.DEBUG bloom | BF.SCANDUMP bloom 0
+    | BF.LOADCHUNK bloom 9 {i} | CF.RESERVE cf{run} 9 | CF.ADD cuckoo {i} | CF.ADDNX cuckoo a{i} | CF.DEL cuckoo m{i}
+    | CF.INSERT cuckoo ITEMS b{i} | CF.INSERTNX cuckoo ITEMS c{i} | CF.EXISTS cuckoo m1 | CF.MEXISTS cuckoo m1 x
+    | CF.COUNT cuckoo m1 | CF.INFO cuckoo | CF.DEBUG cuckoo | CF.SCANDUMP cuckoo 0 | CF.LOADCHUNK cuckoo 9 {i}
+    | CMS.INITBYDIM cms{run} 9 2 | CMS.INITBYPROB cms{run} 0.1 0.1 | CMS.INCRBY sketch {i} 1 | CMS.QUERY sketch a
+    | CMS.INFO sketch | TOPK.RESERVE top{run} 3 | TOPK.ADD top {i} | TOPK.INCRBY top {i} 9 | TOPK.QUERY top a
+    | TOPK.COUNT top a | TOPK.LIST top | TOPK.INFO top | TDIGEST.CREATE td{run} | TDIGEST.ADD digest {i}
+    | TDIGEST.CREATE td{run} ; TDIGEST.RESET td{run} | TDIGEST.MERGE td{run} 1 digest | TDIGEST.INFO digest
+    | TDIGEST.MIN digest | TDIGEST.MAX digest | TDIGEST.QUANTILE digest 0.5 | TDIGEST.CDF digest 9
+    | TDIGEST.RANK digest 9 | TDIGEST.REVRANK digest 9 | TDIGEST.BYRANK digest 9 | TDIGEST.BYREVRANK digest 9
+    | TDIGEST.TRIMMED_MEAN digest 0.1 0.9"""
 _SEARCH = """FT.SEARCH index w7 | FT.SEARCH index @tag:{{t7}} | FT.SEARCH index '@number:[7 9]' SORTBY number
     | FT.SEARCH index 'all w7' | FT.AGGREGATE index w7 LOAD 1 @number | HSET doc:7 number 7.{i} ; FT.SEARCH index w7
     | FT.ALIASADD a{i} index | FT.ALIASUPDATE a index | FT.ALIASUPDATE a index ; FT.ALIASDEL a
@@ -276,6 +294,7 @@ LOGARITHMIC = {
     "keys": _KEYS, "strings": _STRINGS, "lists": _LISTS, "hashes": _HASHES, "sets": _SETS, "sorted sets": _SORTED_SETS,
     "streams": _STREAMS, "json": _JSON, "search": _SEARCH, "scripts": _SCRIPTS, "sessions": _SESSIONS,
     "server": _SERVER, "cluster": _CLUSTER, "membership": _MEMBERSHIP, "placement": _PLACEMENT,
+    "sketches": _SKETCHES,
     "internal": _INTERNAL, "busy": "SCRIPT KILL | FUNCTION KILL", "refused": "|".join(REFUSED.values()),
     "exports": "REDRAFT RESERVE t{i} 1 | REDRAFT IMAGE 1 ; REDRAFT IMAGE-READ CURRENT 0 9",
 }  # fmt: skip
@@ -313,6 +332,7 @@ LINEAR = {
     "json": """JSON.GET array | JSON.GET array '$.all[?(@ > 9)]' | JSON.GET object $..none | JSON.OBJKEYS object
         | JSON.ARRINDEX array $.all -1 | JSON.ARRINSERT array $.all 0 1 | JSON.ARRPOP array $.all 0
         | JSON.ARRTRIM array $.all 1 -2 | JSON.NUMINCRBY object $.* 1 | JSON.DEBUG MEMORY object""",
+    "sketches": "BF.SCANDUMP bloom 1 | CF.SCANDUMP cuckoo 1 | CF.COMPACT cuckoo | CMS.MERGE sketch 1 sketch",
     "search": """FT.SEARCH index all | FT.SEARCH index * SORTBY number
         | FT.CREATE other PREFIX 1 doc: SCHEMA word TEXT v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2
         ; [FT.HYBRID other SEARCH all VSIM @v $v PARAMS 2 v a] ; FT.DROPINDEX other

@@ -242,5 +242,5 @@ def assert_immutable(reply: Any) -> None:
     elif isinstance(reply, ByProtocol):
         assert_immutable([reply.resp2, reply.resp3])
     else:
-        scalars = (bytes, int, float, Status, CommandError, DoubleText)
+        scalars = (bytes, int, bool, float, Status, CommandError, DoubleText)
         assert reply is None or reply is NIL_ARRAY or type(reply) in scalars, f"{reply!r} in a reply"

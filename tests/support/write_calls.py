@@ -21,6 +21,8 @@ KEYS = {
     "string": "text number", "list": "list one-element", "hash": "hash timed-hash", "set": "set integers",
     "sorted-set": "zset set", "stream": "stream empty-stream", "bitmap": "text number", "geo": "geo zset",
     "hyperloglog": "hll dense-hll corrupt-hll", "json": "document flat-document",
+    "bf": "bloom full-bloom", "cf": "cuckoo full-cuckoo", "cms": "sketch other-sketch", "topk": "top",
+    "tdigest": "digest empty-digest",
 }  # fmt: skip
 ALL_KEYS = sorted({key for keys in KEYS.values() for key in keys.split()})
 FIXTURES = """FLUSHALL; SET text ab; SET number 10; RPUSH list a b 1 a; RPUSH one-element a; HSET hash a 1 b x
@@ -31,6 +33,14 @@ FIXTURES = """FLUSHALL; SET text ab; SET number 10; RPUSH list a b 1 a; RPUSH on
     XREADGROUP GROUP a a COUNT 3 STREAMS stream >; XDEL stream 2-1; XGROUP CREATE empty-stream a $ MKSTREAM
     JSON.SET document $ {"n":1,"s":"x","t":true,"l":[1,2],"o":{"n":1e308,"s":1,"l":[],"t":0}}
     JSON.SET flat-document $ [1]; SELECT 1; SET text other PX 8; RPUSH list a; SELECT 0"""
+MODULE_FIXTURES = {
+    "bf": "BF.ADD bloom a; BF.INSERT full-bloom CAPACITY 1 NONSCALING ITEMS b",
+    "cf": "CF.INSERT cuckoo CAPACITY 4 ITEMS a a a b c; CF.RESERVE full-cuckoo 4 EXPANSION 0; CF.ADD full-cuckoo a",
+    "cms": "CMS.INITBYDIM sketch 3 2; CMS.INCRBY sketch a 1; CMS.INITBYDIM other-sketch 3 2",
+    "topk": "TOPK.RESERVE top 2 1 2 0.5; TOPK.ADD top a b",
+    "tdigest": "TDIGEST.CREATE digest COMPRESSION 1; TDIGEST.ADD digest 1 2 3 4 5 6 7 8 9; TDIGEST.CREATE empty-digest",
+}
+"""Only the commands of each group get these, since most followers in the tests lack the modules."""
 CORRUPT_HLL = b"HYLL\x01" + bytes(10) + b"\x80\x5f\xff"
 """Sparse, with only the first half of its registers."""
 
@@ -59,10 +69,16 @@ _BY_NAME = {
     "path": "$ . $..n $..s $..l $..t $..* $.o $.missing .n .l $[0] $.l[*]",
     "subcommand": "TODENSE GETREG DECODE ENCODING",
     "lowerbound upperbound": "0 5 11",
+    "error-rate error probability decay": "0.1 0.5 0.5 1",
+    "capacity": "0 4 100",
+    "iterator": "1 2 2 3",
+    "data": "a a ab",
 }
 _BY_COMMAND_AND_NAME = {
     "xreadgroup id": "> > > 0 2-1",
     "xautoclaim start": _IDS,
+    "cms.initbydim width": "0 3",
+    "topk.reserve width": "0 3",
     "setbit value": "0 1",
     "zremrangebylex min": "- [a (c",
     "zremrangebylex max": "+ [a (c",
@@ -154,7 +170,8 @@ def run_calls(
     group = documents()[name][b"group"]
     relatives = [other for other, document in documents().items() if document[b"group"] == group]
     omitted = ("JSON",) * (not with_json) + ("HPEXPIRE",) * (not with_field_ttls)
-    fixtures = [line for line in map(str.strip, FIXTURES.replace("\n", ";").split(";")) if not line.startswith(omitted)]
+    lines = f"{FIXTURES};{MODULE_FIXTURES.get(group.decode(), '')}".replace("\n", ";").split(";")
+    fixtures = [line for line in map(str.strip, lines) if line and not line.startswith(omitted)]
     client = world.connect()
     for _ in range(rounds):
         client.pipeline(*fixtures)

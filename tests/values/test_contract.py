@@ -17,6 +17,11 @@ from redraft.commands.context import Context
 from redraft.commands.dump_contents import content_of, value_of
 from redraft.datatypes import DATA_TYPES
 from redraft.datatypes.json.document import Document
+from redraft.datatypes.probabilistic.bloom import BloomFilter
+from redraft.datatypes.probabilistic.count_min import CountMinSketch
+from redraft.datatypes.probabilistic.cuckoo import CuckooFilter
+from redraft.datatypes.probabilistic.t_digest import TDigest
+from redraft.datatypes.probabilistic.top_k import TopK
 from redraft.errors import CorruptDataError
 from redraft.http.pages import PREVIEW_COMMANDS
 from redraft.keyspace.keyspace import Keyspace
@@ -43,6 +48,8 @@ class Sample(NamedTuple):
     """Writes to every mutable part of the value."""
     finish: str = ""
     """Runs after the members were added."""
+    start: str = ""
+    """Runs before that."""
 
 
 SAMPLES = {
@@ -65,6 +72,11 @@ SAMPLES = {
         'JSON.MERGE k $ {"m#":{"list":[#]}}',
         "JSON.ARRAPPEND k $.m2.list 5; JSON.DEL k $.m1; JSON.NUMINCRBY k $.m3.list[0] 1; JSON.SET k $.m4.new 1",
     ),
+    BloomFilter.tag: Sample("BF.INSERT k CAPACITY 2 EXPANSION 20 ITEMS m#", "BF.MADD k x y z"),
+    CuckooFilter.tag: Sample("CF.INSERT k CAPACITY 200 ITEMS m#", "CF.DEL k m1; CF.ADD k x; CF.COMPACT k"),
+    CountMinSketch.tag: Sample("CMS.INCRBY k m# #", "CMS.INCRBY k m1 1 x 2", start="CMS.INITBYDIM k 2000 3"),
+    TopK.tag: Sample("TOPK.INCRBY k m# #", "TOPK.INCRBY k x 9999 m2 1", start="TOPK.RESERVE k 3 500 3 0.9"),
+    TDigest.tag: Sample("TDIGEST.ADD k #", "TDIGEST.ADD k" + " -1.5" * 700, start="TDIGEST.CREATE k"),
 }
 SMALL, LARGE = 4, 1100
 
@@ -85,6 +97,7 @@ class Key:
         self.keyspace = Keyspace()
         self.context = Context(self.keyspace)
         self.context.in_transaction = True
+        self.run(SAMPLES[tag].start)
         for number in range(1, size + 1):
             self.run(SAMPLES[tag].add.replace("#", str(number)))
         self.run(SAMPLES[tag].finish)

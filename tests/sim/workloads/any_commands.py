@@ -26,6 +26,7 @@ from oracle import (
     newer_stream_commands,
     node_commands,
     option_commands,
+    probabilistic_commands,
     set_commands,
     sort_commands,
     sorted_set_commands,
@@ -107,8 +108,9 @@ REDIS_8_FAMILIES = (
     hash_expiry_commands.command, hash_expiry_commands.valkey_command, hash_expiry_commands.relative(2, 50, 1000, 5000),
     conditional_commands.command, option_commands.command, newer_stream_commands.command,
     _timed_streams, _timed_strings, _newer_node_commands,
+    probabilistic_commands.command,
 )  # fmt: skip
-"""The commands and options of feature level 22."""
+"""The commands and options of feature level 22 and later."""
 _NEVER = (
     b"DEBUG", b"SHUTDOWN", b"QUIT", b"MONITOR", b"FLUSHALL", b"AUTH", b"SAVE", b"SETNEWER",
 )  # fmt: skip

@@ -1,0 +1,183 @@
+"""A cuckoo filter (Fan et al., 2014): a series of tables, its *layers*, whose buckets hold fingerprints of one byte.
+
+An item has two buckets in each layer, and each of the two follows from the other and the fingerprint. If all are full,
+fingerprints of the last layer move to their other buckets. If that makes no room, a layer is added. 0 is a free slot.
+"""
+
+from __future__ import annotations
+
+from typing import ClassVar, NamedTuple
+
+import msgspec
+
+from redraft.datatypes.probabilistic import blocks
+from redraft.datatypes.probabilistic.hashing import MULTIPLIER_32, hash_64, mixed_words
+from redraft.values.composite import Composite
+
+MAX_LAYERS = 1024
+"""Each lookup visits all layers. Only one command with very many copies of an item gets near this."""
+LAYER_BYTES = 128
+"""The memory of a `Layer`."""
+
+
+class Layer(msgspec.Struct, frozen=True, array_like=True):
+    bucket_count: int
+    """A power of 2."""
+    address: int
+    """Where its table is (`blocks`)."""
+
+
+class Header(msgspec.Struct, array_like=True):
+    bucket_size: int
+    max_iterations: int
+    """The number of fingerprints that one insertion may move."""
+    expansion: int
+    """The ratio of a layer's size to that of the one before; 0 if the filter does not grow."""
+    count: int = 0
+    deletions: int = 0
+    """The number of items deleted since the last compaction."""
+    layers: tuple[Layer, ...] = ()
+
+
+class Probe(NamedTuple):
+    """What is looked up for an item."""
+
+    fingerprint: int
+    hashes: tuple[int, int]
+    """Modulo the number of a layer's buckets, these are the item's two buckets."""
+
+
+def probe_of(item: bytes) -> Probe:
+    """The fingerprint and the hashes of an item."""
+    first = hash_64(mixed_words(item), len(item), 0)
+    fingerprint = first % 255 + 1
+    return Probe(fingerprint, (first, first ^ fingerprint * MULTIPLIER_32))
+
+
+class Insertion(NamedTuple):
+    """How to store a fingerprint."""
+
+    slots: dict[int, int]
+    """The new fingerprint at each address."""
+    new_buckets: int = 0
+    """The size of a layer that must be added first, if any."""
+
+
+class CuckooFilter(Composite[Header]):
+    """Its one sequence has the blocks of all layers."""
+
+    __slots__ = ()
+
+    type_name: ClassVar[bytes] = b"MBbloomCF"
+    tag: ClassVar[int] = 12
+    header_class = Header
+
+    def header_bytes(self) -> int:
+        return LAYER_BYTES * len(self.header.layers)
+
+    def layer_bytes(self, layer: Layer) -> int:
+        """The size of a layer's table."""
+        return layer.bucket_count * self.header.bucket_size
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of all tables."""
+        return sum(map(self.layer_bytes, self.header.layers))
+
+    def append_layer(self, bucket_count: int, *, is_allocated: bool = True) -> None:
+        """Add an empty layer."""
+        size = bucket_count * self.header.bucket_size
+        address = blocks.append_zeros(self.sequences[0], size, is_allocated=is_allocated)
+        self.header.layers += (Layer(bucket_count, address),)
+
+    def _bucket(self, layer: Layer, number: int) -> tuple[int, bytes]:
+        """The address and the slots of the bucket for a hash."""
+        size = self.header.bucket_size
+        address = layer.address + number % layer.bucket_count * size
+        return address, blocks.read(self.sequences[0], address, size)
+
+    def maybe_address(self, probe: Probe, content: int) -> int | None:
+        """The first slot of an item's buckets that has a certain content, beginning with the last layer."""
+        for layer in self.header.layers[::-1]:
+            for number in probe.hashes:
+                address, slots = self._bucket(layer, number)
+                if content in slots:
+                    return address + slots.index(content)
+        return None
+
+    def contains(self, probe: Probe) -> bool:
+        """Whether the filter may have an item."""
+        return self.maybe_address(probe, probe.fingerprint) is not None
+
+    def count(self, probe: Probe) -> int:
+        """At least the number of an item's copies."""
+        buckets = [self._bucket(layer, number)[1] for layer in self.header.layers for number in probe.hashes]
+        return b"".join(buckets).count(probe.fingerprint)
+
+    def maybe_insertion(self, probe: Probe) -> Insertion | None:
+        """How to add an item, or None if the filter is full. This changes nothing."""
+        if (address := self.maybe_address(probe, 0)) is not None:
+            return Insertion({address: probe.fingerprint})
+        if (slots := self._maybe_displacements(probe)) is not None:
+            return Insertion(slots)
+        header = self.header
+        bucket_count = header.layers[-1].bucket_count * header.expansion
+        is_too_large = self.size_bytes + bucket_count * header.bucket_size > blocks.MAX_BYTES
+        if not bucket_count or is_too_large or len(header.layers) >= MAX_LAYERS:
+            return None
+        address = len(self.sequences[0]) * blocks.BLOCK_BYTES + probe.hashes[0] % bucket_count * header.bucket_size
+        return Insertion({address: probe.fingerprint}, bucket_count)
+
+    def _maybe_displacements(self, probe: Probe) -> dict[int, int] | None:
+        """The slots of the last layer that change if an item displaces a fingerprint, that one the next, and so on."""
+        layer, changed = self.header.layers[-1], dict[int, int]()
+        homeless, number = probe.fingerprint, probe.hashes[0]
+        address, slots = self._bucket(layer, number)
+        for iteration in range(self.header.max_iterations):
+            victim = iteration % len(slots)
+            displaced = changed.get(address + victim, slots[victim])
+            changed[address + victim] = homeless
+            homeless = displaced
+            number ^= homeless * MULTIPLIER_32
+            address, slots = self._bucket(layer, number)
+            if 0 in slots:
+                return changed | {address + slots.index(0): homeless}
+        return None
+
+    def insert(self, insertion: Insertion) -> None:
+        """Add an item, given the result of `maybe_insertion`."""
+        if insertion.new_buckets:
+            self.append_layer(insertion.new_buckets, is_allocated=False)
+        for address, fingerprint in insertion.slots.items():
+            blocks.write(self.sequences[0], address, bytes((fingerprint,)))
+        self.header.count += 1
+
+    def compacts_after_deletion(self) -> bool:
+        """Whether the next deletion makes those since the last compaction more than a tenth of the items."""
+        header = self.header
+        return len(header.layers) > 1 and header.deletions + 1 > (header.count - 1) * 0.1
+
+    def delete(self, address: int) -> None:
+        """Free a slot. This may also compact the filter."""
+        header, compacts = self.header, self.compacts_after_deletion()
+        blocks.write(self.sequences[0], address, b"\0")
+        header.count = max(0, header.count - 1)  # a loaded filter may have more fingerprints than its header says
+        header.deletions += 1
+        if compacts:
+            self.compact(is_thorough=False)
+
+    def compact(self, *, is_thorough: bool) -> None:
+        """Move fingerprints to earlier layers, beginning with the last, and drop the last layers if they become empty.
+        Unless it is thorough, this ends at the first layer that does not."""
+        from redraft.datatypes.probabilistic.cuckoo_compaction import drain  # numpy is imported on first use
+
+        header, items = self.header, self.sequences[0]
+        for position in range(len(header.layers) - 1, 0, -1):
+            layer = header.layers[position]
+            is_empty = drain(items, layer, header.layers[:position], header.bucket_size)
+            if is_empty and layer is header.layers[-1]:
+                items.delete(layer.address // blocks.BLOCK_BYTES, len(items))
+                header.layers = header.layers[:-1]
+            if not (is_empty or is_thorough):
+                break
+        header.deletions = 0

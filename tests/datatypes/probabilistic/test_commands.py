@@ -1,0 +1,162 @@
+"""What differs from Redis's module, and what it has no counterpart for. `tests/oracle` compares the rest."""
+
+from __future__ import annotations
+
+import math
+import struct
+from random import Random
+
+import pytest
+
+from oracle import probabilistic_commands
+from oracle.drawing import draw
+from oracle.routes import DIRECT_ROUTES, LAYOUTS, SCRIPT_ROUTES, cluster, lines, observe_fleet
+from redraft.datatypes.probabilistic import blocks
+from redraft.levels import MODULE_TYPES
+from redraft.rdb import payload
+from redraft.resp.reply import OK
+from support.processes import ReplyError
+from support.shell import Shell
+from support.world import World
+
+
+def test_a_read_of_a_digest_changes_nothing():
+    shell = Shell()
+    shell.run("TDIGEST.CREATE k")
+    shell.run("TDIGEST.ADD k 3 1 2")
+    before = shell.run("TDIGEST.INFO k")
+    assert shell.run("TDIGEST.QUANTILE k 0.5") == [2]
+    assert shell.run("TDIGEST.MERGE other 1 k") == OK
+    assert shell.run("DUMP k")
+    assert shell.run("TDIGEST.INFO k") == before
+
+
+def test_a_single_observation_has_a_rank_and_survives_a_dump():
+    shell = Shell()
+    shell.run("TDIGEST.CREATE k")
+    shell.run("TDIGEST.ADD k 5")
+    shell("RESTORE", "copy", 0, shell.run("DUMP k"))
+    for key in "k", "copy":
+        assert shell("TDIGEST.CDF", key, 4, 5, 6) == [0, 0.5, 1]
+        assert shell("TDIGEST.RANK", key, 5) == shell("TDIGEST.REVRANK", key, 5) == [0]
+        assert shell("TDIGEST.QUANTILE", key, 0.5) == [5]
+
+
+def test_the_extremes_of_doubles_give_finite_quantiles():
+    shell = Shell()
+    shell.run("TDIGEST.CREATE k COMPRESSION 1")
+    shell("TDIGEST.ADD", "k", *["1.7e308", "-1.7e308"] * 50)
+    estimates = shell("TDIGEST.QUANTILE", "k", *[number / 20 for number in range(21)])
+    estimates += [*shell("TDIGEST.CDF", "k", 0, 1e308), shell.run("TDIGEST.TRIMMED_MEAN k 0.2 0.9")]
+    assert all(map(math.isfinite, estimates))
+    assert shell("RESTORE", "copy", 0, shell.run("DUMP k")) == OK
+
+
+def test_every_item_of_an_increment_gets_a_reply():
+    shell = Shell()
+    shell.run("TOPK.RESERVE k 2")
+    first, *others = shell.run("TOPK.INCRBY k a 1 b x c 1")
+    assert (first, [error.text[:15] for error in others]) == (None, ["TopK: increment"] * 2)
+    assert shell.run("TOPK.LIST k") == [b"a"]
+
+
+def test_the_items_of_a_top_k_may_be_empty_or_binary():
+    shell = Shell()
+    shell.run("TOPK.RESERVE k 3 50 3 0.9")
+    shell("TOPK.INCRBY", "k", b"a\0b", 2, b"", 1)
+    shell("RESTORE", "copy", 0, shell.run("DUMP k"))
+    assert shell.run("TOPK.LIST copy") == [b"a\0b", b""]
+
+
+@pytest.mark.parametrize("create", ["BF.RESERVE k 0.01 10 EXPANSION 32768", "CF.RESERVE k 8 EXPANSION 32768"])
+def test_a_filter_that_grows_allocates_only_the_blocks_that_it_changes(create):
+    shell = Shell()
+    shell.run(create)
+    for item in range(12):
+        shell(create[:3] + "ADD", "k", item)
+    value = shell.context.get(b"k")
+    assert len(value.header.layers) == 2
+    assert value.memory_bytes() < value.size_bytes / 3
+    assert all(shell(create[:3] + "MEXISTS", "k", *range(12)))
+
+
+def test_a_filter_stops_growing_at_the_limit(monkeypatch):
+    monkeypatch.setattr(blocks, "MAX_BYTES", 40)
+    shell = Shell()
+    *added, error = shell("BF.INSERT", "bloom", "CAPACITY", 4, "ITEMS", *range(100))
+    assert error.text.startswith("ERR problem inserting into filter: it would have more than")
+    assert all(shell("BF.MEXISTS", "bloom", *range(len(added))))
+    outcomes = shell("CF.INSERTNX", "cuckoo", "CAPACITY", 16, "ITEMS", *range(100))
+    assert -1 in outcomes
+    assert all(shell("CF.EXISTS", "cuckoo", item) for item, outcome in enumerate(outcomes) if outcome == 1)
+
+
+HUGE_HEADER = struct.pack("<4Q3H", 1, 1 << 40, 0, 1, 2, 1, 1)
+TRUNCATED = payload.seal(b"\x07\x81L2\x12\xf96\x0f\x10\x00\x04")
+
+
+@pytest.mark.parametrize(
+    ("call", "error"),
+    [
+        (["BF.RESERVE k 0.0001 1000000000"], "ERR Insufficient memory to create filter: it would have more than 512"),
+        (["BF.RESERVE k 0.1 99999999999"], "ERR capacity must be in the range"),
+        (["BF.INSERT k CAPACITY 1000000000 ITEMS a"], "ERR Insufficient memory"),
+        (["CF.RESERVE k 1000000000"], "Couldn't create Cuckoo Filter"),
+        (["CF.INSERTNX k CAPACITY 1000000000 ITEMS a"], "Couldn't create Cuckoo Filter"),
+        (["CF.LOADCHUNK", "k", 1, HUGE_HEADER], "Couldn't create Cuckoo Filter"),
+        (["BF.LOADCHUNK k 1 nonsense"], "ERR received bad data"),
+        (["CMS.INITBYDIM k 1000000000 5"], "CMS: Insufficient memory"),
+        (["CMS.INITBYDIM k 1 1000000"], "CMS: invalid depth: the maximum is"),
+        (["CMS.INITBYPROB k 1e-12 0.1"], "CMS: Insufficient memory"),
+        (["TOPK.RESERVE k 4000000000"], "TopK: invalid k: the maximum is"),
+        (["TOPK.RESERVE k 5 4000000000 5 0.9"], "ERR Insufficient memory"),
+        (["TDIGEST.CREATE k COMPRESSION 1000000000"], "ERR T-Digest: allocation failed"),
+        (["TDIGEST.MERGE k 1 digest COMPRESSION 1000000000"], "ERR T-Digest: allocation failed"),
+        (["RESTORE", "k", 0, TRUNCATED], "ERR Bad data format"),
+    ],
+)
+def test_an_absurd_size_or_a_malformed_payload_is_refused_before_it_is_logged(call, error):
+    world = World()
+    client, shard = world.connect(), world.node.shards[0].shard
+    client("TDIGEST.CREATE digest")
+    applied = shard.raft.last_index
+    reply = client(*call)
+    assert isinstance(reply, ReplyError)
+    assert reply.args[0].startswith(error)
+    assert (shard.raft.last_index, client("EXISTS k")) == (applied, 0)
+
+
+def test_a_filter_that_exceeds_maxmemory_is_refused():
+    client = World(maxmemory=10 << 20).connect()
+    assert client("BF.RESERVE k 0.01 200000000").args[0].startswith("OOM")
+    assert client("BF.RESERVE k 0.01 2000000") == b"OK"
+    assert client("MEMORY USAGE k") == pytest.approx(client("BF.INFO k SIZE")[0], rel=0.1)
+
+
+def test_a_payload_waits_for_the_feature_level():
+    newer, older = Shell(MODULE_TYPES), Shell(MODULE_TYPES - 1)
+    newer.run("BF.ADD k a")
+    assert older.error("RESTORE", "k", 0, newer.run("DUMP k")) == "ERR Bad data format"
+
+
+def test_each_change_has_an_event_with_the_name_of_its_command():
+    calls = lines("BF.ADD k a", "BF.ADD k a", "CF.ADD c a", "CF.DEL c b", "CF.DEL c a", "TDIGEST.CREATE t")
+    calls += lines("TDIGEST.MERGE u 1 t")
+    (observed,) = observe_fleet(*cluster("8 shards, follower"), DIRECT_ROUTES[0], [calls])
+    names = [channel.partition(b":")[2] for _, channel in observed.events]
+    assert [name for name in names if name != b"new"] == b"cf.add cf.del bf.add tdigest.create tdigest.merge".split()
+
+
+@pytest.mark.slow(quick_cases=3)
+@pytest.mark.parametrize("route", DIRECT_ROUTES + SCRIPT_ROUTES)
+@pytest.mark.parametrize("layout", [*LAYOUTS][1:])
+def test_a_call_means_the_same_at_every_node(layout, route):
+    random = Random(route.__name__)
+    groups = [lines("CMS.INITBYDIM cms1 7 3", "CMS.INITBYDIM cms2 7 3", "TDIGEST.CREATE td1", "TDIGEST.CREATE td2")]
+    groups += [lines("CMS.INCRBY cms1 a 2", "CMS.MERGE cms2 2 cms1 cms2 WEIGHTS 3 1", "CMS.QUERY cms2 a")]
+    groups += [lines("TDIGEST.ADD td1 1 2", "TDIGEST.MERGE td3 2 td1 td2", "TDIGEST.MAX td3")]
+    groups += [[draw(probabilistic_commands.command, random) for _ in range(8)] for _ in range(15)]
+    expected, observed = (observe_fleet(*cluster(each), route, groups) for each in ("1 shard, leader", layout))
+    for calls, ours, single in zip(groups, observed, expected, strict=True):
+        assert (ours.replies, ours.events, ours.lookups) == (single.replies, single.events, single.lookups), calls
+        assert ours.counts == single.counts, calls
