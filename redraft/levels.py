@@ -79,6 +79,7 @@ A write's handler sees only the levels that have an entry format (`shard.entry`)
 | 36    | Splits follow sampled requests, and can be undone          | sharding.placement.auto_split            |
 | 36    | RESTORE accepts newer RDB versions; entry format 8         | rdb.payload                              |
 | 36    | Filters, sketches, time series and vector sets             | datatypes                                |
+| 36    | Commands and options of Redis 8.10, and CLUSTERSCAN        | commands.newer_options                   |
 """
 
 FIRST = 1
@@ -144,6 +145,7 @@ SHARED_CALLS = 36
 SAMPLED_SPLITS = 36
 NEWER_RDB = 36
 MODULE_TYPES = 36
+REDIS_8_10 = 36
 NEWEST = 36
 """The highest level this version supports."""
 

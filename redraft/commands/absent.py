@@ -25,7 +25,6 @@ _NAMES_BY_REASON = {
     "it is internal to Redis's slot migration": "trimslots cluster|syncslots",
     "use CLUSTER MIGRATION": "cluster|migrateslots cluster|getslotmigrations cluster|cancelslotmigrations",
     "use CLUSTER GETKEYSINSLOT and UNLINK": "cluster|flushslot",
-    "use SCAN, which covers all shards after CLIENT REDIRECT PROXY": "clusterscan",
 }
 REASONS = {name.encode(): reason for reason, names in _NAMES_BY_REASON.items() for name in names.split()}
 """By the command's full lower-case name (`replicaof`, `cluster|flushslot`)."""

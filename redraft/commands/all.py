@@ -8,6 +8,8 @@ from redraft.commands import (
     bits,
     blocking_pops,
     bounded_counter,
+    bulk_moves,
+    cluster_scan,
     conditional_strings,
     counters,
     dump,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from redraft.commands import lists, sorted_set_pops
+from redraft.commands import bulk_moves, lists, sorted_set_pops
 from redraft.commands.stream_arguments import BLOCKED_COUNT, parse_read_options
 from redraft.commands.timeouts import timeout_ms
 from redraft.common.integers import INT64_MAX
@@ -33,6 +33,10 @@ class BlockingCall(NamedTuple):
     has_numkeys: bool = False
     has_destination: bool = False
     pops_left: bool = False
+    minimum: int = 1
+    """The number of elements below which it takes none and keeps waiting. Only BLMOVEM EXACTLY needs more than one."""
+    may_omit_streams: bool = False
+    """Whether MAXCOUNT or MAXSIZE may leave a stream out of the reply although it has entries."""
 
     @property
     def reads_streams(self) -> bool:
@@ -49,6 +53,10 @@ class BlockingCall(NamedTuple):
         """The second key of a call that `has_destination`."""
         return self.argv[2]
 
+    def count_served(self, length: int) -> int:
+        """How many such calls a list of this length can serve."""
+        return max(0, (length - self.minimum) // self.demand + 1)
+
     def id_position(self, index: int) -> int:
         """The position in `argv` of the stream id for `keys[index]`."""
         return self.first_key + len(self.keys) + index
@@ -64,6 +72,8 @@ class BlockingCall(NamedTuple):
 
     def as_placeholder(self, indexes: Sequence[int]) -> list[bytes]:
         """The command that stands for this one in the queues of some of its `keys`."""
+        if self.has_destination and self.demand > 1:  # no pop has a minimum, so it is a move onto its own source
+            return [*self.argv[:2], *self.keys, *self.argv[3:]]
         if self.has_destination:
             return [b"BLPOP" if self.pops_left else b"BRPOP", *self.keys, b"0"]
         argv = self.restricted_to(indexes)
@@ -86,8 +96,9 @@ def parse_blocking(argv: list[bytes]) -> BlockingCall:
         read = parse_read_options(None, argv, in_group=name == b"xreadgroup")
         demand = read.max_count or UNLIMITED
         return BlockingCall(
-            argv, read.first_key, read.keys, Stream.type_name, read.block_ms or 0, demand, read.group, read.claim_ms
-        )
+            argv, read.first_key, read.keys, Stream.type_name, read.block_ms or 0, demand, read.group, read.claim_ms,
+            may_omit_streams=read.limits is not None,
+        )  # fmt: skip
     type_name = SortedSet.type_name if name.startswith(b"bz") else List.type_name
     if name.endswith(b"mpop"):
         keys, count, side = lists.parse_mpop(argv, 2) if name == b"blmpop" else sorted_set_pops.parse_mpop(argv, 2)
@@ -97,4 +108,10 @@ def parse_blocking(argv: list[bytes]) -> BlockingCall:
         return BlockingCall(
             argv, 1, argv[1:2], type_name, timeout_ms(argv[-1]), has_destination=True, pops_left=sides[0]
         )
+    if name == b"blmovem":
+        move = bulk_moves.parse_move(argv)
+        return BlockingCall(
+            argv, 1, [move.source], type_name, move.timeout_ms, move.max_count,
+            has_destination=True, pops_left=move.from_left, minimum=move.min_count,
+        )  # fmt: skip
     return BlockingCall(argv, 1, argv[1:-1], type_name, timeout_ms(argv[-1]), pops_left=name == b"blpop")

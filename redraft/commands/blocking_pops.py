@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, NamedTuple
 
-from redraft.commands import lists, parse, sorted_set_pops
+from redraft.commands import bulk_moves, lists, parse, sorted_set_pops
 from redraft.commands.command import Reply
 from redraft.commands.context import Context
 from redraft.commands.growth import RELOCATES
@@ -20,6 +20,7 @@ from redraft.commands.reservations import must_queue
 from redraft.commands.table import command
 from redraft.commands.timeouts import timeout_ms
 from redraft.errors import CommandError
+from redraft.levels import REDIS_8_10
 from redraft.values.list import List
 from redraft.values.sorted_set import SortedSet
 
@@ -38,6 +39,8 @@ def _maybe_timeout(argv: list[bytes]) -> _Timeout | None:
     is_in_seconds = not name.startswith((b"x", b"wait"))
     if name.startswith(b"x"):
         at = block_time_at(argv)
+    elif name == b"blmovem":
+        at = bulk_moves.TIMEOUT_AT
     else:
         at = 1 if name.endswith(b"mpop") else len(argv) - 1
     try:
@@ -139,6 +142,20 @@ def blmove(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def brpoplpush(context: Context, argv: list[bytes]) -> Any:
     return _move(context, argv, from_left=False, to_left=True)
+
+
+@_list(
+    "BLMOVEM", -6, "write denyoom blocking", since="8.10.0", keys=(1, 2, 1), access="RW access delete; RW insert",
+    summary="Move several elements between lists, blocking if the source has too few",
+    complexity=bulk_moves.COMPLEXITY, syntax=f"{bulk_moves.ENDS_SYNTAX} timeout {bulk_moves.AMOUNT_SYNTAX}",
+    level=REDIS_8_10, events=lists.move_events, effect=bulk_moves.record, growth=RELOCATES,
+    page_growth=bulk_moves.PAGE_GROWTH, traits="moves_elements",
+)  # fmt: skip
+def blmovem(context: Context, argv: list[bytes]) -> Any:
+    move = bulk_moves.parse_move(argv, context)
+    if not must_queue(context, move.source, argv) and (moved := bulk_moves.execute(context, move)):
+        return moved
+    return context.wait([move.source], argv, List.type_name, move.timeout_ms)
 
 
 @_list(

@@ -11,7 +11,7 @@ from redraft.commands import syntax
 from redraft.commands.command import FLAGS, Command
 from redraft.commands.key_finders import KeywordFinder, MigrateFinder, NumkeysFinder, StreamsFinder
 from redraft.commands.syntax import Argument
-from redraft.commands.traits import MAY_WAIT
+from redraft.commands.traits import MAY_WAIT, SCANS_CLUSTER
 from redraft.resp.reply import Map, SetReply, Status
 
 _FOR_DEVELOPERS = ("debug", "pfdebug", "pfselftest", "replconf", "restore-asking")
@@ -40,6 +40,8 @@ def flags(declared: Command, *, is_extended: bool) -> frozenset[str]:
 
 def for_version(declared: Command, *, as_redis_8: bool) -> Command:
     """The declaration that COMMAND shows. It may be a copy, which must not be executed."""
+    if SCANS_CLUSTER in declared.traits:  # cluster clients route it by its cursor, though any node can serve it
+        return replace(declared, first_key=1, last_key=1, key_step=1, key_access="not_key")
     if as_redis_8 and declared.name in _REDIS_8_TIPS:
         return replace(declared, tips=_REDIS_8_TIPS[declared.name])
     if as_redis_8 and declared.name == "sinterstore":

@@ -1,6 +1,6 @@
 """List commands (Redis: t_list.c). The value type is `values.list.List`.
 
-The blocking commands reuse `take` and `move`.
+The blocking commands reuse `take` and `move`. LMOVEM is in `bulk_moves.py`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from redraft.values.list import List
 from redraft.values.paged.list import PagedList
 
 _NUMKEYS_NOT_POSITIVE = "ERR numkeys should be greater than 0"
-_COUNT_NOT_POSITIVE = "ERR count should be greater than 0"
+COUNT_NOT_POSITIVE = "ERR count should be greater than 0"
 _RANK_ZERO = (
     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from "
     "the end of the list"
@@ -49,7 +49,8 @@ _single_key = partial(_list, keys=(1, 1, 1))
 # Pushing.
 
 
-def _push(context: Context, key: bytes, elements: list[bytes], *, left: bool) -> int:
+def push(context: Context, key: bytes, elements: list[bytes], *, left: bool) -> int:
+    """Push elements one by one onto a list, which is created if necessary. Returns its length. Raises WRONGTYPE."""
     held = context.mutable(key, List)
     if held is None:
         held = List()
@@ -73,7 +74,7 @@ def _push_run(context: Context, argvs: list[list[bytes]], *, left: bool) -> list
 def _push_if_exists(context: Context, argv: list[bytes], *, left: bool) -> int:
     if context.collection(argv[1], List) is None:
         return 0
-    return _push(context, argv[1], argv[2:], left=left)
+    return push(context, argv[1], argv[2:], left=left)
 
 
 @_single_key(
@@ -82,7 +83,7 @@ def _push_if_exists(context: Context, argv: list[bytes], *, left: bool) -> int:
     events="l lpush", run=partial(_push_run, left=True), effect=Effect.VERBATIM, traits="pushes_left",
 )  # fmt: skip
 def lpush(context: Context, argv: list[bytes]) -> Any:
-    return _push(context, argv[1], argv[2:], left=True)
+    return push(context, argv[1], argv[2:], left=True)
 
 
 @_single_key(
@@ -91,7 +92,7 @@ def lpush(context: Context, argv: list[bytes]) -> Any:
     events="l rpush", run=partial(_push_run, left=False), effect=Effect.VERBATIM, traits="pushes_right",
 )  # fmt: skip
 def rpush(context: Context, argv: list[bytes]) -> Any:
-    return _push(context, argv[1], argv[2:], left=False)
+    return push(context, argv[1], argv[2:], left=False)
 
 
 @_single_key(
@@ -160,7 +161,7 @@ def move(context: Context, source: bytes, target: bytes, *, from_left: bool, to_
     if isinstance(other := context.collection(target, List), PagedList):
         other.get(0 if to_left else other.size - 1)  # an unreadable page must fail the command before the pop
     (element,) = take(context, source, 1, left=from_left)
-    _push(context, target, [element], left=to_left)
+    push(context, target, [element], left=to_left)
     return element
 
 
@@ -172,7 +173,7 @@ def is_left(word: bytes) -> bool:
     return direction == b"left"
 
 
-MPOP_OPTIONS = Grammar(Option(b"count", bounded(1, _COUNT_NOT_POSITIVE), once=True))
+MPOP_OPTIONS = Grammar(Option(b"count", bounded(1, COUNT_NOT_POSITIVE), once=True))
 
 
 def parse_mpop(argv: list[bytes], position: int) -> tuple[list[bytes], int, bool]:
@@ -223,12 +224,12 @@ def pop_events(call: Call) -> None:
 
 
 def move_ends(argv: list[bytes]) -> tuple[bool, bool]:
-    """Whether a valid LMOVE, RPOPLPUSH or blocking form pops on the left, and whether it pushes on the left."""
+    """Whether a valid move between lists pops on the left, and whether it pushes on the left."""
     return (is_left(argv[3]), is_left(argv[4])) if len(argv) > 4 else (False, True)
 
 
 def move_events(call: Call) -> None:
-    """The events of LMOVE, RPOPLPUSH and their blocking forms."""
+    """The events of LMOVE, LMOVEM, RPOPLPUSH and their blocking forms."""
     from_left, to_left = move_ends(call.argv)
     if call.changed:
         call.emit("l lpush" if to_left else "l rpush", call.argv[2])

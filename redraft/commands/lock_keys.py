@@ -15,7 +15,15 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.footprint import footprint
 from redraft.commands.scopes import Scope
 from redraft.commands.table import TABLE
-from redraft.commands.traits import ADDS_NO_ELEMENTS, FOR_CLIENTS, MOVES_ELEMENT, POPS, PUSHES_LEFT, PUSHES_RIGHT
+from redraft.commands.traits import (
+    ADDS_NO_ELEMENTS,
+    FOR_CLIENTS,
+    MOVES_ELEMENT,
+    MOVES_ELEMENTS,
+    POPS,
+    PUSHES_LEFT,
+    PUSHES_RIGHT,
+)
 from redraft.commands.type_registry import TYPE_GROUPS
 from redraft.errors import CommandError
 from redraft.keyspace.key_set import FUNCTIONS, RECEIPTS, SCRIPTS, WHOLE_SHARD, KeySet
@@ -26,6 +34,7 @@ Call = tuple[Command, list[bytes], int]
 
 _WRITE, _SESSION = Kind.DATA_WRITE, Kind.SESSION
 _PUSHES = frozenset({PUSHES_LEFT, PUSHES_RIGHT})
+_MOVES = frozenset({MOVES_ELEMENT, MOVES_ELEMENTS})
 _OTHER_TYPES = {"string", "bitmap", "hyperloglog", "hash", "set", "stream", "scripting"}
 _STREAM_ENTRIES = {"xadd": 1, "xreadgroup": 0, "xack": 0, "xdel": 0, "xackdel": 0, "xtrim": 0}
 ANY_NUMBER = 1 << 40
@@ -66,7 +75,7 @@ def keys_of_run(command: Command, argvs: list[list[bytes]], database: int) -> Ke
 
 def fed_by_run(command: Command, argvs: list[list[bytes]], database: int, written: set[DbKey]) -> set[DbKey]:
     """Those of the keys `written` by calls of one command that may get data for a blocked client."""
-    if MOVES_ELEMENT in command.traits:
+    if command.traits & _MOVES:
         return {(database, argv[2]) for argv in argvs}
     return set() if POPS in command.traits else written
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from random import Random
 
 from redraft.commands import errors, parse
@@ -11,6 +11,7 @@ from redraft.commands.grammar import Grammar, Option, bounded
 from redraft.common import glob
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
+from redraft.values.btree.paged import Paged
 from redraft.values.members import Members
 
 SCAN_DEFAULT_COUNT = 10
@@ -28,11 +29,11 @@ def _refuse_novalues(keyword: bytes, context: Context) -> None:
     raise CommandError("ERR NOVALUES option can only be used in HSCAN" if context.follows_redis_8() else errors.SYNTAX)
 
 
-_FILTERS = Option(b"match", bytes), Option(b"count", bounded(1, errors.SYNTAX, invalid=errors.NOT_AN_INTEGER))
-SCAN_OPTIONS = *_FILTERS, Option(b"novalues", finish=_refuse_novalues)
+SCAN_FILTERS = Option(b"match", bytes), Option(b"count", bounded(1, errors.SYNTAX, invalid=errors.NOT_AN_INTEGER))
+SCAN_OPTIONS = *SCAN_FILTERS, Option(b"novalues", finish=_refuse_novalues)
 """The options of all scans but HSCAN. Their state is the context."""
 SSCAN = Grammar(*SCAN_OPTIONS)
-HSCAN = Grammar(*_FILTERS, Option(b"novalues", into=b"flag"))
+HSCAN = Grammar(*SCAN_FILTERS, Option(b"novalues", into=b"flag"))
 ZSCAN = Grammar(*SCAN_OPTIONS, Option(b"noscores", into=b"flag"))
 
 
@@ -61,13 +62,66 @@ def count_common(collections: Sequence[Members], limit: int) -> int:
     """The size of an intersection, up to a nonzero `limit`. It holds only a batch of members at a time."""
     smallest, *others = sorted(collections, key=len)
     limit = min(limit or len(smallest), len(smallest))
-    count = start = 0
-    while count < limit and start < len(smallest):
-        members = smallest.members[start : (start := start + min(max(limit, start), COUNTED_MEMBERS))]
+    count = 0
+    for members in _batches(smallest, limit):
         for other in others:
             members = other.common(members)
         count += len(members)
-    return min(count, limit)
+        if count >= limit:
+            return limit
+    return count
+
+
+def count_lacking(first: Members, others: Sequence[Members], limit: int) -> int:
+    """Like `count_common`, for the members of `first` that none of the others has."""
+    limit = min(limit or len(first), len(first))
+    if not others:
+        return limit
+    count = 0
+    for members in _batches(first, limit):
+        count += len(_lacking(members, others))
+        if count >= limit:
+            return limit
+    return count
+
+
+def count_distinct(collections: Sequence[Members], limit: int) -> int:
+    """The size of a union, up to a nonzero `limit`. It copies neither the largest collection nor a paged one."""
+    by_size = sorted(collections, key=len, reverse=True)
+    limit = limit or sum(map(len, by_size))
+    count = 0
+    counted: list[Members] = []
+    merged: list[Members] = []
+    for held in by_size:
+        if counted and not isinstance(held, Paged):
+            merged.append(held)
+            continue
+        count += count_lacking(held, counted, limit - count)
+        if count >= limit:
+            return limit
+        counted.append(held)
+    further: set[bytes] = set()
+    for held in merged:
+        for members in _batches(held, limit - count):
+            further.update(_lacking(members, counted))
+            if count + len(further) >= limit:
+                return limit
+    return count + len(further)
+
+
+def _batches(held: Members, first_size: int) -> Iterator[list[bytes]]:
+    """A collection's members in growing batches, so that a caller that needs few reads few."""
+    start = 0
+    while start < len(held):
+        end = start + min(max(first_size, start), COUNTED_MEMBERS)
+        yield held.members[start:end]
+        start = end
+
+
+def _lacking(members: list[bytes], collections: Sequence[Members]) -> list[bytes]:
+    for held in collections:
+        members = held.lacking(members)
+    return members
 
 
 def draw_count(word: bytes) -> int:

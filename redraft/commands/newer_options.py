@@ -9,9 +9,9 @@ from redraft.commands import syntax
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import CARRIES_PAYLOAD
 from redraft.commands.type_registry import DATA_TYPES
-from redraft.levels import FIRST, NEWER_RDB, REDIS_8
+from redraft.levels import FIRST, NEWER_RDB, REDIS_8, REDIS_8_10
 
-LEVELS = {(7, 2): REDIS_8}
+LEVELS = {(7, 2): REDIS_8, (8, 10): REDIS_8_10}
 """The feature level that the options of a Redis version and later ones need."""
 _MAX_TOKEN_BYTES = 32
 

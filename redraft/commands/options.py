@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-XREAD_OPTIONS = {b"block": 1, b"claim": 1, b"count": 1, b"group": 2}
+XREAD_OPTIONS = {b"block": 1, b"claim": 1, b"count": 1, b"group": 2, b"maxcount": 1, b"maxsize": 1}
 """The argument count of each XREAD and XREADGROUP option."""
 MIGRATE_OPTIONS = {b"auth": 1, b"auth2": 2}
 """The argument count of each MIGRATE option."""

@@ -9,6 +9,9 @@ A placeholder's element stays in the key until its node has popped it. Meanwhile
   surplus. If it always had to queue, busy consumers would never let the queue drain, and each pop would cost a round.
   A placeholder that stands for several commands leaves no surplus.
 
+A waiter whose minimum exceeds the list's length (BLMOVEM EXACTLY) keeps its position, but reserves nothing and delays
+nobody until the list is long enough.
+
 Each consumer group of a stream has its own order. XREAD neither delays others nor is delayed.
 """
 
@@ -85,6 +88,8 @@ class QueueScan:
                 return proceed if self._has_changed and self._context.follows_redis_8() else Action.SKIP
             if call.group not in value.groups:
                 return proceed
+        elif len(value) < call.minimum:
+            return Action.SKIP
         node, reserved = self._woken.get(call.group, (waiter.node, 0))
         if call.group in self._stopped:
             return Action.SKIP
@@ -111,12 +116,15 @@ def woken_with(context: Context, first: Waiter) -> Iterator[Waiter]:
 
 
 def _rivals(context: Context, key: bytes, call: BlockingCall) -> Iterator[Waiter]:
-    """The waiters that compete with a consuming call, from the first placeholder on. For entries to claim, those are
-    only the ones that can get something."""
+    """The waiters that compete with a consuming call, from the first placeholder on. For entries to claim and for
+    waiters with a minimum, those are only the ones that can get something."""
     waiters, db_key = context.keyspace.waiters, (context.database, key)
     lanes = [lane for lane in waiters.by_group.get((db_key, call.group), ()) if lane.type_name == call.type_name]
-    value = None if call.claim_ms is None else value_of_type(context, key, call.type_name, call.group)
-    if isinstance(value, Stream) and call.group in value.groups:
+    is_selective = call.claim_ms is not None or any(lane.minimum > 1 for lane in lanes)
+    value = value_of_type(context, key, call.type_name, call.group) if is_selective else None
+    if isinstance(value, List):
+        lanes = [lane for lane in lanes if lane.minimum <= len(value)]
+    elif isinstance(value, Stream) and call.group in value.groups:
         lanes = [lane for lane in lanes if _can_supply(context, value, call._replace(claim_ms=lane.claim_ms), 0)]
     return waiters.from_first_placeholder(db_key, lanes)
 
@@ -176,7 +184,7 @@ def _id_for(call: BlockingCall, key: bytes) -> bytes:
 def _can_supply(context: Context, value: AnyValue, call: BlockingCall, reserved: int) -> bool:
     """Whether a call would get something, and leave at least `reserved` elements."""
     assert isinstance(value, List | SortedSet | Stream)
-    needed = reserved + call.demand if reserved else 1
+    needed = reserved + call.demand if reserved else call.minimum
     if len(value) < needed:
         return False
     if not isinstance(value, Stream):

@@ -18,13 +18,22 @@ from redraft.commands.events import Call
 from redraft.commands.grammar import Grammar, Option, bounded
 from redraft.commands.growth import RELOCATES, of_sources
 from redraft.commands.key_finders import numkeys_at
-from redraft.commands.members import SSCAN, count_common, draw, draw_count, scan_options, scanned
+from redraft.commands.members import (
+    SSCAN,
+    count_common,
+    count_distinct,
+    count_lacking,
+    draw,
+    draw_count,
+    scan_options,
+    scanned,
+)
 from redraft.commands.objects import is_listpack
 from redraft.commands.page_growth import PAGES_PER_MEMBER, POPS_MEMBERS, pages_per_argument
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
-from redraft.levels import REDIS_8
+from redraft.levels import REDIS_8, REDIS_8_10
 from redraft.resp.reply import SetReply
 from redraft.values.paged.set import PagedSet
 from redraft.values.set import Set, sorted_if_intset
@@ -334,7 +343,18 @@ def sinterstore(context: Context, argv: list[bytes]) -> Any:
     return _store(context, argv[1], Set(_intersection(_sets(context, argv[2:])), context.keyspace.thresholds))
 
 
-_CARD_OPTIONS = Grammar(Option(b"limit", bounded(0, _LIMIT_NEGATIVE)))
+_LIMIT = Option(b"limit", bounded(0, _LIMIT_NEGATIVE))
+_CARD_OPTIONS = Grammar(_LIMIT)
+_UNION_CARD_OPTIONS = Grammar(_LIMIT, Option(b"approx"))
+
+
+def _counted_sets(context: Context, argv: list[bytes], grammar: Grammar) -> tuple[list[Set | None], int]:
+    """The sets of a call like SINTERCARD, and its LIMIT or 0."""
+    count = parse.integer_in(argv[1], 1, INT64_MAX, _NUMKEYS_NOT_POSITIVE)
+    if count > len(argv) - 2:
+        raise CommandError(_TOO_MANY_KEYS)
+    limit = grammar.parse(argv, 2 + count).get(b"limit", 0)
+    return _sets(context, argv[2 : 2 + count]), limit
 
 
 @_set(
@@ -342,15 +362,30 @@ _CARD_OPTIONS = Grammar(Option(b"limit", bounded(0, _LIMIT_NEGATIVE)))
     complexity=_SMALLEST, find_keys=numkeys_at(1), access="RO access", syntax="numkeys key... [LIMIT limit]",
 )  # fmt: skip
 def sintercard(context: Context, argv: list[bytes]) -> Any:
-    count = parse.integer_in(argv[1], 1, INT64_MAX, _NUMKEYS_NOT_POSITIVE)
-    if count > len(argv) - 2:
-        raise CommandError(_TOO_MANY_KEYS)
-    limit = _CARD_OPTIONS.parse(argv, 2 + count).get(b"limit")
-    sets = _sets(context, argv[2 : 2 + count])
+    sets, limit = _counted_sets(context, argv, _CARD_OPTIONS)
     present = [held for held in sets if held is not None]
-    if len(present) < count:
-        return 0
-    return count_common(present, limit or 0)
+    return count_common(present, limit) if len(present) == len(sets) else 0
+
+
+@_set(
+    "SUNIONCARD", -3, "readonly movablekeys", since="8.10.0", summary="Get the size of the union of sets",
+    complexity=_ALL_SETS, find_keys=numkeys_at(1), access="RO access", syntax="numkeys key... [APPROX] [LIMIT limit]",
+    level=REDIS_8_10,
+)  # fmt: skip
+def sunioncard(context: Context, argv: list[bytes]) -> Any:
+    # APPROX changes nothing: hashing the members for an estimate would take longer than counting them.
+    sets, limit = _counted_sets(context, argv, _UNION_CARD_OPTIONS)
+    return count_distinct([held for held in sets if held is not None], limit)
+
+
+@_set(
+    "SDIFFCARD", -3, "readonly movablekeys", since="8.10.0", summary="Count the members that only the first set has",
+    complexity="O(N*M) where N is the number of members of the first set and M the number of sets.",
+    find_keys=numkeys_at(1), access="RO access", syntax="numkeys key... [LIMIT limit]", level=REDIS_8_10,
+)  # fmt: skip
+def sdiffcard(context: Context, argv: list[bytes]) -> Any:
+    (first, *others), limit = _counted_sets(context, argv, _CARD_OPTIONS)
+    return 0 if first is None else count_lacking(first, [held for held in others if held is not None], limit)
 
 
 @_multi_key(

@@ -11,9 +11,10 @@ import msgspec
 
 from redraft.commands import errors, parse, stream_effects
 from redraft.commands.context import Context
+from redraft.commands.stream_limits import ReadLimits
 from redraft.commands.timeouts import SAFE_TIMEOUT_MS, check_deadline
 from redraft.errors import CommandError
-from redraft.levels import REDIS_8
+from redraft.levels import REDIS_8, REDIS_8_10
 from redraft.values.stream import Stream
 from redraft.values.stream_groups import Group
 from redraft.values.stream_node import MASK64, MAX_ID, format_id
@@ -283,6 +284,7 @@ class ReadRequest(msgspec.Struct, frozen=True):
     no_acknowledgement: bool
     claim_ms: int | None
     """The minimum idle time of the pending entries to claim."""
+    limits: ReadLimits | None
     argv: list[bytes]
     """The command with `$` resolved to concrete ids, for retrying after it blocks."""
 
@@ -298,6 +300,7 @@ class ReadOptions(NamedTuple):
     consumer: bytes
     no_acknowledgement: bool
     claim_ms: int | None
+    limits: ReadLimits | None
 
 
 def parse_read_options(context: Context | None, argv: list[bytes], *, in_group: bool) -> ReadOptions:
@@ -308,6 +311,7 @@ def parse_read_options(context: Context | None, argv: list[bytes], *, in_group: 
     consumer = b""
     no_acknowledgement = False
     claim_ms = None
+    limits = None
     first = 0
     at = 1
     while at < len(argv):
@@ -342,6 +346,9 @@ def parse_read_options(context: Context | None, argv: list[bytes], *, in_group: 
                 raise CommandError("ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.")
             no_acknowledgement = True
             at += 1
+        elif word in (b"maxcount", b"maxsize") and left:
+            limits = (limits or ReadLimits()).with_option(word, argv[at + 1])
+            at += 2
         else:
             raise CommandError(errors.SYNTAX)
     if first and (len(argv) - first) % 2:
@@ -354,12 +361,16 @@ def parse_read_options(context: Context | None, argv: list[bytes], *, in_group: 
     if in_group and group is None:
         raise CommandError("ERR Missing GROUP option for XREADGROUP")
     keys = argv[first : (first + len(argv)) // 2]
-    return ReadOptions(first, keys, count, block_ms, group, consumer, no_acknowledgement, claim_ms)
+    if limits is not None:
+        count = limits.count_per_stream(count)
+        if context is not None and context.serving is None:
+            context.require_level(REDIS_8_10, "MAXCOUNT or MAXSIZE")
+    return ReadOptions(first, keys, count, block_ms, group, consumer, no_acknowledgement, claim_ms, limits)
 
 
 def parse_read(context: Context, argv: list[bytes], *, in_group: bool) -> ReadRequest:
     """Parse XREAD or XREADGROUP and resolve `$`. Errors are checked in the same order as in Redis."""
-    first, keys, count, block_ms, group, consumer, no_ack, claim_ms = parse_read_options(
+    first, keys, count, block_ms, group, consumer, no_ack, claim_ms, limits = parse_read_options(
         context, argv, in_group=in_group
     )
     if claim_ms is not None and context.serving is None:
@@ -377,7 +388,7 @@ def parse_read(context: Context, argv: list[bytes], *, in_group: bool) -> ReadRe
     if block_ms is not None:
         definite = [_SPECIAL_IDS[number] if number > MAX_ID else format_id(number) for number in after]
         again = [*argv[: first + half], *definite]
-    return ReadRequest(keys, after, count, block_ms, group, consumer, no_ack, claim_ms, again)
+    return ReadRequest(keys, after, count, block_ms, group, consumer, no_ack, claim_ms, limits, again)
 
 
 def _read_after(context: Context, key: bytes, word: bytes, group: bytes | None) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -32,6 +33,7 @@ from redraft.commands.stream_arguments import (
     strict_id,
 )
 from redraft.commands.stream_idempotence import apply_defaults
+from redraft.commands.stream_limits import LIMITS_SYNTAX, ReadBudget
 from redraft.commands.streams import format_entry
 from redraft.commands.table import command, container
 from redraft.common.integers import INT64_MAX
@@ -213,7 +215,10 @@ def _estimate_xreadgroup(context: Context, argv: list[bytes]) -> int:
             again = (
                 len(group.owned_by(request.consumer)) if after != NEW else (request.claim_ms is not None) * len(group)
             )
-            size += stream.plain_bytes(min(count, new + again))
+            loaded_bytes = stream.plain_bytes(min(count, new + again))
+            if request.limits is not None:
+                loaded_bytes = min(loaded_bytes, request.limits.max_memory_bytes + stream.plain_bytes(1))
+            size += loaded_bytes
     return size
 
 
@@ -225,8 +230,8 @@ _XREADGROUP_PAGES = PageGrowth(lambda _context, _argv: 0)
     "XREADGROUP", -7, "write blocking movablekeys", since="5.0.0", find_keys=StreamsFinder(4), access="RO access",
     complexity="O(M*log(N)) where M is the number of entries returned and N that of pending entries.",
     summary="Read a group's undelivered entries, optionally blocking, or reread a consumer's pending entries",
-    syntax="GROUP {group consumer} [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time:integer]^8.4.0 [NOACK] "
-    "streams=STREAMS {key... id...}",
+    syntax=f"GROUP {{group consumer}} [COUNT count] {LIMITS_SYNTAX} [BLOCK milliseconds] "
+    "[CLAIM min-idle-time:integer]^8.4.0 [NOACK] streams=STREAMS {key... id...}",
     traits="blocks_by_option pops",
     effect=Effect.BY_HANDLER, growth=Growth(Basis.TARGET, _estimate_xreadgroup), page_growth=_XREADGROUP_PAGES,
 )  # fmt: skip
@@ -272,17 +277,24 @@ def _read_group(context: Context, argv: list[bytes], request: ReadRequest) -> An
     assert request.group is not None
     count = request.max_count or None
     found = ReplyBuilder(context.replies, is_measured=len(request.keys) > 1)
+    budget = request.limits and ReadBudget(request.limits)
     for key, after in zip(request.keys, request.after, strict=True):
         stream = context.collection(key, Stream)
         if stream is None:
             continue
         group = stream.groups[request.group]
+        if budget is not None:
+            if not budget.admits(key):
+                continue
+            count = budget.allowance(key, request.max_count, _preview(context, stream, group, request, after))
         if after != NEW:
             stream, group = mutable_group(context, key, request.group)
             touch_consumer(context, key, request.group, group, request.consumer, is_active=False)
-            found.append((key, entries := _deliver_again(context, stream, group, request, after)))
+            found.append((key, entries := _deliver_again(context, stream, group, request, after, count)))
             if context.effects is not None:
                 stream_effects.record_deliveries(context, key, request.group, group, entries)
+            if budget is not None:
+                budget.spend(key, entries)
             continue
         idle: list[Entry] = []
         if request.claim_ms is not None:
@@ -304,6 +316,8 @@ def _read_group(context: Context, argv: list[bytes], request: ReadRequest) -> An
                 stream_effects.record_deliveries(context, key, request.group, group, assigned)
                 stream_effects.record_group(context, key, request.group, group)
             found.append((key, entries))
+            if budget is not None:
+                budget.spend(key, entries)
         elif context.serving is None:
             record_poll(context, key, request.group, group, request.consumer)
     if streams := found.finish(TOO_LARGE_AFTER_WRITE):
@@ -316,12 +330,30 @@ def _read_group(context: Context, argv: list[bytes], request: ReadRequest) -> An
     return waiter
 
 
+def _preview(context: Context, stream: Stream, group: Group, request: ReadRequest, after: int) -> Iterator[list[Any]]:
+    """The entries that a read without a count would return from one stream. This delivers nothing."""
+    if after != NEW:
+        for number in group.owned_by(request.consumer).irange(after + 1):
+            fields = stream.maybe_entry(number)
+            yield [format_id(number), NIL_ARRAY] if fields is None else format_entry((number, fields))
+        return
+    if request.claim_ms is not None:
+        for entry in stream.claimable(group, context.now_ms - request.claim_ms):
+            yield _format_claimed(context, entry, group.pending[entry[0]])
+    for entry in stream.walk(group.last_id + 1, MAX_ID):
+        yield format_entry(entry) if request.claim_ms is None else [*format_entry(entry), 0, 0]
+
+
+def _format_claimed(context: Context, entry: Entry, old: Pending) -> list[Any]:
+    return [*format_entry(entry), min(context.now_ms - old.delivered_ms, INT64_MAX), old.deliveries]
+
+
 def _claim(context: Context, group: Group, consumer: bytes, entries: list[Entry]) -> list[Any]:
     """Transfer pending entries to a consumer. Each is returned with its previous idle time and delivery count."""
     claimed = []
     for entry in entries:
         old = group.pending[entry[0]]
-        claimed.append([*format_entry(entry), min(context.now_ms - old.delivered_ms, INT64_MAX), old.deliveries])
+        claimed.append(_format_claimed(context, entry, old))
         group.assign(entry[0], Pending(consumer, context.now_ms, next_delivery_count(context, old), group.next_order()))
     return claimed
 
@@ -339,11 +371,13 @@ def _deliver(context: Context, stream: Stream, group: Group, request: ReadReques
     return delivered if request.claim_ms is None else [[*entry, 0, 0] for entry in delivered]
 
 
-def _deliver_again(context: Context, stream: Stream, group: Group, request: ReadRequest, after: int) -> list[Any]:
-    """Deliver a consumer's own pending entries with ids above `after` once more."""
+def _deliver_again(
+    context: Context, stream: Stream, group: Group, request: ReadRequest, after: int, count: int | None
+) -> list[Any]:
+    """Deliver up to `count` of a consumer's own pending entries with ids above `after` once more."""
     delivered: list[Any] = []
     owned, order = group.owned_by(request.consumer), next_order(context, group)
-    for number in list(islice(owned.irange(after + 1), request.max_count or None)):
+    for number in list(islice(owned.irange(after + 1), count)):
         fields = stream.maybe_entry(number)
         if fields is None:
             delivered.append([format_id(number), NIL_ARRAY])

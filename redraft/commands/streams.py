@@ -19,6 +19,7 @@ from redraft.commands.page_growth import changed_bytes, pages_per_argument
 from redraft.commands.stream_access import mutable_stream
 from redraft.commands.stream_arguments import DELREF, KEEPREF, LAST, interval, parse_add_options, parse_read, strict_id
 from redraft.commands.stream_idempotence import apply_defaults, maybe_original, producers_of
+from redraft.commands.stream_limits import LIMITS_SYNTAX, ReadBudget
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.resp.budget import TOO_LARGE, ReplyBuilder
@@ -271,18 +272,27 @@ def xrevrange(context: Context, argv: list[bytes]) -> Any:
 @_stream(
     "XREAD", -4, "readonly blocking movablekeys", since="5.0.0", find_keys=StreamsFinder(1), access="RO access",
     complexity=_RANGE, summary="Read the entries after the given ids from streams, optionally blocking",
-    syntax="[COUNT count] [BLOCK milliseconds] streams=STREAMS {key... id...}",
+    syntax=f"[COUNT count] {LIMITS_SYNTAX} [BLOCK milliseconds] streams=STREAMS {{key... id...}}",
     traits="blocks_by_option",
 )  # fmt: skip
 def xread(context: Context, argv: list[bytes]) -> Any:
     request = parse_read(context, argv, in_group=False)
     reply = ReplyBuilder(context.replies, is_measured=len(request.keys) > 1)
+    budget = request.limits and ReadBudget(request.limits)
     for key, after in zip(request.keys, request.after, strict=True):
         stream = context.collection(key, Stream)
         if stream is None or stream.top_id <= (0 if after == LAST else after):
             continue
         start = stream.top_id if after == LAST else after + 1
-        if not reply.append((key, format_entries(context, stream, stream.walk(start, MAX_ID), request.max_count))):
+        if budget is None:
+            entries = format_entries(context, stream, stream.walk(start, MAX_ID), request.max_count)
+        elif budget.admits(key):
+            count = budget.allowance(key, request.max_count, map(format_entry, stream.walk(start, MAX_ID)))
+            entries = format_entries(context, stream, stream.walk(start, MAX_ID), count)
+            budget.spend(key, entries)
+        else:
+            continue
+        if not reply.append((key, entries)):
             break
     if found := reply.finish(TOO_LARGE):
         return PairMap(found)

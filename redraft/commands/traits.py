@@ -40,6 +40,7 @@ COORDINATED = "coordinated"
 NOT_TWICE = "not_twice"
 PICKS = "picks"
 SCANS = "scans"
+SCANS_CLUSTER = "scans_cluster"
 MISSES = "misses"
 NO_KEYMISS = "no_keymiss"
 SPECULATIVE = "speculative"
@@ -66,6 +67,7 @@ CHANGES_USERS = "changes_users"
 LIGHT = "light"
 POPS = "pops"
 MOVES_ELEMENT = "moves_element"
+MOVES_ELEMENTS = "moves_elements"
 PUSHES_LEFT = "pushes_left"
 PUSHES_RIGHT = "pushes_right"
 ADDS_NO_ELEMENTS = "adds_no_elements"
@@ -130,6 +132,7 @@ TRAITS = {
     NOT_TWICE: "A keyless command that fails if it is repeated.",
     PICKS: "Runs on all shards, and one of their replies is returned.",
     SCANS: "Routed by the slot encoded in its first argument, a cursor.",
+    SCANS_CLUSTER: "With `scans`: it covers all shards for every client, as a SCAN (`commands.cluster_scan`).",
     NO_TOUCH: "Does not update the LRU or LFU data of its keys (Redis: LOOKUP_NOTOUCH).",
     ALWAYS_TOUCHES: "A read that counts as an access even after CLIENT NO-TOUCH.",
     CROSS_DATABASE: "May create a key in another database.",
@@ -160,6 +163,7 @@ TRAITS = {
     SHOWS_CREDENTIALS: "Like `while_unconfirmed`, but its reply may reveal users' passwords or hashes, if any exist.",
     POPS: "It only takes elements or stream entries, so it cannot serve a client that is blocked on its keys.",
     MOVES_ELEMENT: "It moves one element from its first key to its second, where it can serve one blocked client.",
+    MOVES_ELEMENTS: "Like `moves_element`, for any number of elements and blocked clients.",
     PUSHES_LEFT: "It only adds elements at the head of the list at its first key.",
     PUSHES_RIGHT: "It only adds elements at the tail of the list at its first key.",
     ADDS_NO_ELEMENTS: "A write other than a pop that cannot serve a client that is blocked on a list or sorted set.",

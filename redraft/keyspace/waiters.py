@@ -17,7 +17,8 @@ After a failover, the command is retried on the new leader with its original sta
 
 A key's queue is divided into *lanes* of waiters that want the same from it. Once one of them gets nothing, the rest of
 its lane need not be visited, so a write costs the same however many others wait. For the same reason, a change that
-adds no data concerns only the lanes of its consumer group.
+adds no data concerns only the lanes of its consumer group. BLMOVEM EXACTLY may wait on a list that is not empty. It has
+a lane for each count, so those who need fewer elements pass it.
 
 Invariants (`check`): `by_key` indexes exactly the keys of all waiters; a lane is in order of `began_ms` and arrival,
 and one of XREADs first in order of their stream ids.
@@ -88,6 +89,8 @@ class Lane(NamedTuple):
     claim_ms: int | None = None
     after: bytes | None = None
     """Set for XREAD, which is the only waiter that consumes nothing: empty for one plain id, otherwise its ids."""
+    minimum: int = 1
+    """The length that a list must have."""
 
 
 _Place = tuple[int, int, Waiter]
@@ -111,9 +114,11 @@ def _lanes_of(place: _Place) -> dict[bytes, tuple[Lane, _Place]]:
 
 
 def _consumer_lane(waiter: Waiter) -> Lane:
-    """It must know every option of `commands.stream_arguments.parse_read_options`, which is in a higher layer."""
+    """It must agree with `commands.blocking_calls.parse_blocking`, which is in a higher layer."""
     argv, type_name, is_placeholder = waiter.argv, waiter.type_name, bool(waiter.node)
     if type_name != b"stream":
+        if len(argv) == 9 and argv[0].lower() == b"blmovem" and argv[6].lower() == b"exactly":
+            return Lane(type_name, is_placeholder, minimum=int(argv[7]))
         return Lane(type_name, is_placeholder)
     options, at = {}, 1
     while (word := argv[at].lower()) != b"streams":

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from oracle import redis_8_10_commands
 from oracle.command_tables import ORACLES, TEXTS, history, read_table, release_table, tokens
 from oracle.comparing import TypedConnection
 from redraft.assembly.commands import TABLE
@@ -23,7 +24,7 @@ OTHER_FLAGS = {b"cluster|myshardid", b"cluster|slot-stats", b"waitaof"}
 
 def is_own(name: bytes) -> bool:
     """Whether no oracle lists a command."""
-    return name in ADDITIONS or name.startswith(OWN)
+    return name in ADDITIONS or name in redis_8_10_commands.NAMES or name.startswith(OWN)
 
 
 def connections(server: Server, redis_server: RedisServer) -> list[TypedConnection]:
@@ -72,9 +73,10 @@ def test_every_command_is_documented_as_an_oracle_documents_it(server: Server) -
         theirs = [oracle[name] for oracle in oracles if name in oracle]
         assert (ours[b"since"], ours[b"group"]) == (theirs[0][b"since"], theirs[0][b"group"]), name
         our_tokens, first_tokens = dict(tokens(ours)).keys(), dict(tokens(theirs[0])).keys()
+        known = {token for each in theirs for token, _ in tokens(each)}.union(redis_8_10_commands.OPTIONS)
         if name in oracles[0] and our_tokens == first_tokens and history(ours) <= history(theirs[0]):
             assert structure(ours) == structure(theirs[0]), name
-        elif unknown := our_tokens - {token for each in theirs for token, _ in tokens(each)}:
+        elif unknown := our_tokens - known:
             differences.append(f"{name.decode()}: no oracle has {unknown}")
         elif missing := first_tokens - our_tokens:
             differences.append(f"{name.decode()}: lacks {missing}")

@@ -10,6 +10,7 @@ import pytest
 
 from oracle.test_replication_forms import read_value
 from redraft.cli.importing.replay import Replay
+from redraft.shard.entry import pack
 from support.command_line import redraft, redraft_json
 from support.processes import Connection, RedisServer, Server
 from support.releases import server_program
@@ -90,6 +91,15 @@ def test_a_live_import_has_exactly_the_keys_of_the_other_types(source, request, 
     flags = [word for name in excluded for word in ("--exclude-type", name)]
     assert redraft_json("import", url, *address, "--cut-over", "60", *flags)["cut-over"]
     assert contents(ours) == contents(theirs, excluded)
+
+
+@pytest.mark.parametrize("kind", ["target", "sharded_target"])
+def test_the_bulk_moves_of_a_redis_8_10_source_are_replayed(tmp_path, request, kind):
+    ours, address = request.getfixturevalue(kind)
+    lines = "RPUSH a 1 2 3 4", "LMOVEM a b left left EXACTLY 3 OBO", "LMOVEM b c RIGHT LEFT"
+    (tmp_path / "log.aof").write_bytes(b"".join(pack(tuple(line.encode().split())) for line in lines))
+    assert redraft("import", tmp_path / "log.aof", *address)[0] == 0
+    assert [b"".join(ours("LRANGE", key, 0, -1)) for key in "abc"] == [b"4", b"32", b"1"]
 
 
 def test_a_live_import_names_what_it_cannot_apply(source, target, monkeypatch):

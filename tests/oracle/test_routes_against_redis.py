@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from oracle import conditional_commands, hash_expiry_commands
+from oracle import conditional_commands, hash_expiry_commands, redis_8_10_commands
 from oracle.commands import Command, slipping, with_times_apart
 from oracle.comparing import Allowances, Typed, only_shape, unordered, unordered_deeply
 from oracle.drawing import draw
@@ -177,6 +177,27 @@ def test_generated_calls_mean_the_same_on_every_route(redis8: RedisServer, layou
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_the_fast_paths_without_a_subscriber_count_the_same(redis8: RedisServer, layout: str, route: Route) -> None:
     _compare(redis8.port, layout, route, with_events=False)
+
+
+@cache
+def _newest_calls(route: Route) -> tuple[list[list[Command]], list[Observation]]:
+    """Calls that Redis 8.8 lacks, and their results by a route at a single node."""
+    random = Random(route.__name__)
+    strategies = redis_8_10_commands.setup, redis_8_10_commands.command, redis_8_10_commands.waits(b"0.001", b"1")
+    groups = [lines(*[f"XGROUP CREATE {key} g 0 MKSTREAM" for key in ("s1", "s2")])]
+    groups += [[draw(each, random) for each in random.choices(strategies, (4, 4, 1), k=8)] for _ in range(tries(12))]
+    return groups, observe_fleet(*cluster("1 shard, leader"), route, groups)
+
+
+@pytest.mark.slow(quick_cases=5)
+@pytest.mark.parametrize("route", DIRECT_ROUTES + SCRIPT_ROUTES)
+@pytest.mark.parametrize("layout", [*LAYOUTS][1:])
+def test_the_calls_of_redis_8_10_mean_the_same_at_every_node(layout: str, route: Route) -> None:
+    groups, expected = _newest_calls(route)
+    for calls, ours, single in zip(groups, observe_fleet(*cluster(layout), route, groups), expected, strict=True):
+        assert (ours.replies, ours.events, ours.counts) == (single.replies, single.events, single.counts), calls
+        if all(call[0].lower() != b"xreadgroup" for call in calls):  # see docs/compatibility.md
+            assert ours.lookups == single.lookups, calls
 
 
 @pytest.mark.slow

@@ -81,7 +81,7 @@ _KEYS = (
         | [MOVE zset 1] ; SELECT 1 ; MOVE zset 0 | OBJECT REFCOUNT hash | OBJECT IDLETIME hash
         | CONFIG SET maxmemory-policy allkeys-lfu ; [OBJECT FREQ hash] ; CONFIG SET maxmemory-policy noeviction
         | DEL key:{i} | UNLINK key:1{i} | RANDOMKEY | SCAN 0 | SCAN 0 MATCH *7* COUNT 5 | SCAN 0 TYPE hash | DBSIZE
-        | [SWAPDB 0 1] ; SWAPDB 0 1 | DUMP few | RESTORE made 0 {dump} REPLACE
+        | CLUSTERSCAN 0 | [SWAPDB 0 1] ; SWAPDB 0 1 | DUMP few | RESTORE made 0 {dump} REPLACE
         | RESTORE-ASKING made 0 {dump} REPLACE | WAIT 0 0 | WAITAOF 0 0 0
         | SORT list BY nosort LIMIT 5 2"""
 )
@@ -96,6 +96,7 @@ _STRINGS = """GET key:200 | SET made v | SET made v EX 900 GET | SET made w IFEQ
 _LISTS = """LPUSH list 1 | RPUSH list 1 2 | LPUSHX list 1 | RPUSHX list 1 | LPOP list | RPOP list 2 | LLEN list
     | LMPOP 1 list LEFT COUNT 2 | LMOVE list list LEFT RIGHT | RPOPLPUSH list list | BLPOP list 0 | BRPOP list 0
     | BLMOVE list list RIGHT LEFT 0 | BRPOPLPUSH list list 0 | BLMPOP 0 1 list RIGHT | LTRIM list 1 -2
+    | LMOVEM list list LEFT RIGHT COUNT 3 BULK | BLMOVEM list list RIGHT RIGHT 0 EXACTLY 3 OBO
     | LINDEX list -1 | LSET list 0 1 | LRANGE list 0 9 | LRANGE list -9 -1 | LPOS list none MAXLEN 9
     | LPUSH list 7 ; LREM list 1 7 | RPUSH list 7 ; LREM list -1 7 | LPUSH list 7 ; LINSERT list AFTER 7 1"""
 _HASHES = (
@@ -116,7 +117,8 @@ _HASHES = (
 _SETS = """SADD set new{i} | SREM set m{i} | SMOVE set set2 m1{i} | SPOP set | SPOP set 3 | SCARD set
     | SISMEMBER set m5 | SMISMEMBER set m5 none | SRANDMEMBER set | SRANDMEMBER set 3 | SRANDMEMBER set -3
     | SSCAN set 0 COUNT 3 | SINTER set few | SINTERSTORE made set few | SINTERCARD 2 set few
-    | SINTERCARD 2 set set2 LIMIT 3 | SDIFF few set | SDIFFSTORE made few set"""
+    | SINTERCARD 2 set set2 LIMIT 3 | SDIFF few set | SDIFFSTORE made few set | SDIFFCARD 2 few set
+    | SDIFFCARD 2 set few LIMIT 3 | SUNIONCARD 2 few set | SUNIONCARD 2 set set2 LIMIT 3"""
 _SORTED_SETS = """ZADD zset {i} new{i} | ZADD zset GT CH 9{i} m5 | ZADD zset XX INCR 1 m6 | ZINCRBY zset 100 m7
     | ZREM zset m{i} | ZCARD zset | ZSCORE zset m5 | ZMSCORE zset m5 none | ZRANK zset m5 WITHSCORE
     | ZREVRANK zset m5 | ZRANDMEMBER zset | ZRANDMEMBER zset 3 WITHSCORES | ZSCAN zset 0 COUNT 3 | ZPOPMIN zset
@@ -138,6 +140,7 @@ _STREAMS = (
         | XREAD COUNT 2 STREAMS KEY 90 | XREADGROUP GROUP g c COUNT 5 STREAMS KEY >
         | XREADGROUP GROUP g c COUNT 2 STREAMS KEY 0 | XREADGROUP GROUP g new{i} COUNT 1 NOACK STREAMS KEY >
         | XREADGROUP GROUP g c COUNT 1 CLAIM 0 STREAMS KEY > | XREADGROUP GROUP g c COUNT 1 STREAMS KEY stream 0 0
+        | XREAD MAXSIZE 99 STREAMS KEY 90 | XREADGROUP GROUP g c MAXSIZE 99 STREAMS KEY 0
         | XPENDING KEY g - + 2 | XPENDING KEY g - + 2 c | XCLAIM KEY g d{i} 0 {i}
         | XAUTOCLAIM KEY g d{i} 0 0 COUNT 2 | XNACK KEY g FAIL IDS 1 {i} | XACK KEY g {i}
         | XGROUP CREATE KEY made{i} $ | XGROUP SETID KEY made{i} 0 | XGROUP DESTROY KEY made{i}
@@ -309,7 +312,8 @@ LINEAR = {
     "strings": """GET string | DIGEST string | GETRANGE string 0 -1 | BITCOUNT string | BITOP XOR made string string
         | BITOP NOT made string | MGET {members} | MSET {pairs}""",
     "lists": """LRANGE list 0 -1 | LINDEX list {n} | LSET list {n} 1 | LPOS list none | LREM list 0 1{i}
-        | LINSERT list BEFORE none 1 | [RPUSH list {pairs}] ; LTRIM list 0 -{n} | LPOP list {n}""",
+        | LINSERT list BEFORE none 1 | [RPUSH list {pairs}] ; LTRIM list 0 -{n} | LPOP list {n}
+        | LMOVEM list list LEFT RIGHT COUNT {n} BULK""",
     "hashes": _for_each(
         "hash expiring",
         """HGETALL KEY | HKEYS KEY | HVALS KEY | HRANDFIELD KEY {n} | HSCAN KEY 0 COUNT {n} | HMGET KEY {members}
@@ -318,7 +322,7 @@ LINEAR = {
     "sets": """SMEMBERS set | SRANDMEMBER set {n} | SPOP set {n} | SREM set {members} ; SADD set {members}
         | [SREM set {members}] ; SADD set {members} | SINTER set set2 | SINTERSTORE made set set2
         | SINTERCARD 2 set set2 | SUNION set set2 | SUNIONSTORE made set set2 | SDIFF set set2
-        | SDIFFSTORE made set few""",
+        | SDIFFSTORE made set few | SUNIONCARD 2 set set2 | SDIFFCARD 2 set set2""",
     "sorted sets": """ZRANGE zset 0 -1 WITHSCORES | ZRANGESTORE made zset 0 -1 | ZRANDMEMBER zset {n}
         | ZPOPMIN zset {n} | ZREM zset {members} ; ZADD zset {scored} | [ZREM zset {members}] ; ZADD zset {scored}
         | ZREMRANGEBYRANK zset 9 {n} | ZUNION 2 zset zset2 | ZUNIONSTORE made 2 zset set WEIGHTS 2 3

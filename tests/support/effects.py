@@ -10,7 +10,7 @@ from random import Random
 from typing import Any
 
 import oracle
-from oracle import conditional_commands, hash_expiry_commands, newer_stream_commands
+from oracle import conditional_commands, hash_expiry_commands, newer_stream_commands, redis_8_10_commands
 from oracle.drawing import draw
 from oracle.families import FAMILIES, PLAIN, WAITS
 from redraft.commands.dump_contents import content_of
@@ -28,6 +28,7 @@ STRATEGIES = FAMILIES | {
     "conditional": conditional_commands.command,
     "field TTLs": hash_expiry_commands.command | hash_expiry_commands.relative(3, 10, 40),
     "newer streams": newer_stream_commands.command,
+    "Redis 8.10": redis_8_10_commands.setup | redis_8_10_commands.command,
 }
 
 

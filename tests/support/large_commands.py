@@ -23,7 +23,8 @@ _TEMPLATES = {
     " | LPOP {key} {few} | LINDEX {key} {index} | LSET {key} {index} {member} | LRANGE {key} {index} {index}"
     " | LINSERT {key} BEFORE {member} {member} | LREM {key} {signed} {member} | LTRIM {key} {few} -{one}"
     " | LPOS {key} {member} RANK -{one} COUNT {few} | LPOS {key} {member} COUNT 0 MAXLEN {number}"
-    " | LMOVE {key} {key} LEFT RIGHT | SORT {key} ALPHA LIMIT {number} 5 | LMPOP 2 a b RIGHT COUNT {one}",
+    " | LMOVE {key} {key} LEFT RIGHT | SORT {key} ALPHA LIMIT {number} 5 | LMPOP 2 a b RIGHT COUNT {one}"
+    " | LMOVEM {key} {key} LEFT LEFT COUNT {number} OBO | LMOVEM {key} {key} RIGHT LEFT EXACTLY {one} BULK",
     "hash": "HSET {key} {pairs} | HSET {key} {member} {number} | HDEL {key} {some} | HGET {key} {member}"
     " | HDEL {key} {members} | HMGET {key} {many} | HTTL {key} FIELDS 12 {many}"
     " | HMGET {key} {some} | HINCRBY {key} {member} 1 | HGETALL {key} | HKEYS {key} | HVALS {key} | HLEN {key}"
@@ -38,7 +39,8 @@ _TEMPLATES = {
     " | SREM {key} {members} | SMISMEMBER {key} {many} | SPOP {key} 1{one}"
     " | SMISMEMBER {key} {some} | SRANDMEMBER {key} {signed} | SRANDMEMBER {key} {number} | SMEMBERS {key}"
     " | SSCAN {key} {cursor} COUNT {one} | SMOVE {key} {key} {member} | SINTER a b | SUNION a b | SDIFF {key} {key}"
-    " | SINTERCARD 2 a b | SUNIONSTORE {key} a b | SDIFFSTORE c a b | SINTERSTORE c a b | SPOP {key} {number}",
+    " | SINTERCARD 2 a b | SUNIONSTORE {key} a b | SDIFFSTORE c a b | SINTERSTORE c a b | SPOP {key} {number}"
+    " | SUNIONCARD 3 a b c | SUNIONCARD 2 {key} {key} LIMIT {number} | SDIFFCARD 2 {key} {key} LIMIT {number}",
     "sorted set": "ZADD {key} {scored} | ZADD {key} {scored} | ZINCRBY {key} {signed} {member} | ZREM {key} {some}"
     " | ZREM {key} {members} | ZMSCORE {key} {many} | ZADD {key} GT CH {scored} | ZPOPMAX {key} 1{one}"
     " | ZRANK {key} {member} WITHSCORE | ZRANGE {key} {index} {index} REV WITHSCORES | ZMSCORE {key} {some}"
@@ -56,7 +58,8 @@ _TEMPLATES = {
     " | XPENDING {key} {group} IDLE {few} {old} + {one} c{few} | XCLAIM {key} {group} c{few} 0 {old} {old}"
     " | XAUTOCLAIM {key} {group} c{few} {few} {old} COUNT {one} | XGROUP DELCONSUMER {key} {group} c{few}"
     " | XINFO STREAM {key} FULL COUNT {few} | XACKDEL {key} {group} ACKED IDS 2 {old} {old} | XREAD STREAMS {key} +"
-    " | XNACK {key} {group} FAIL IDS 1 {old} | XGROUP SETID {key} {group} {old} | XINFO STREAM {key}",
+    " | XNACK {key} {group} FAIL IDS 1 {old} | XGROUP SETID {key} {group} {old} | XINFO STREAM {key}"
+    " | XREADGROUP GROUP {group} c{few} MAXSIZE 1{number} STREAMS {key} > | XREAD MAXSIZE 1{number} STREAMS {key} 0",
     "idempotent stream": "XADD {key} IDMP p{few} i{one} * f v | XADD {key} IDMP {member} i * f v | XINFO STREAM {key}"
     " | XADD {key} IDMPAUTO p{one} * f {few} | XREADGROUP GROUP g c{few}{few} STREAMS a > | XINFO CONSUMERS a g"
     " | XGROUP DELCONSUMER a g c{few}{few} | XREADGROUP GROUP g c{few} NOACK STREAMS a >",

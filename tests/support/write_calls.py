@@ -54,6 +54,8 @@ _BY_TYPE = {
 }
 _BY_NAME = {
     "id last-id stream-id max_deleted_entry_id": _IDS,
+    "exactly maxcount": "1 2 4",
+    "maxsize": "1 60 200",
     "threshold": "0 1 2 3 100",
     "group groupname": "a a a b",
     "consumer consumername pid iid": "a b",

@@ -43,7 +43,7 @@ FIELD_TTLS = "field TTLs need a target at feature level 22 from the start; --dro
 UNSUPPORTED_KEYS = {
     **dict.fromkeys((b"JSON.MSET", b"TS.MADD"), slice(1, None, 3)),
     **dict.fromkeys((b"BLESS", b"BITROAROP"), slice(2, 3)),
-    **dict.fromkeys((b"LMOVEM", b"ZMOVE", b"ZMOVEMEMBER"), slice(1, 3)),
+    **dict.fromkeys((b"ZMOVE", b"ZMOVEMEMBER"), slice(1, 3)),
 }
 """The arguments that some unsupported commands write to."""
 KEYLESS_UNSUPPORTED = (b"CLUSTER", b"SFLUSH", b"TRIMSLOTS", b"FUNCTION")

@@ -20,6 +20,7 @@ from collections.abc import Set as AbstractSet
 from itertools import compress, count
 from typing import TYPE_CHECKING
 
+from redraft.commands.cluster_scan import ClusterScanCall
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace.scan_index import CRC_BITS, FIRST_POSITION
 from redraft.resp import elements
@@ -96,6 +97,21 @@ class Scan:
         """The first position from this one on that is in a covered shard; 0 if there is none."""
         slots = (slot for slot in range(position >> CRC_BITS, SLOT_COUNT) if self._owners[slot] in self._covered)
         return next((max(position, slot << CRC_BITS) for slot in slots), 0)
+
+
+class ClusterScan(Scan):
+    """One CLUSTERSCAN call. It covers all shards at any node, or the one that has its slot."""
+
+    def __init__(self, slot_map: SlotMap, call: ClusterScanCall) -> None:
+        self._call = call
+        super().__init__(slot_map, {*slot_map.all_shards()}, call.scan_argv, call.position)
+
+    def reply(self) -> bytes:
+        return self._error or encode(self._call.reply(b"%d" % self._position, sorted(self._keys)), 2)
+
+    def _next_covered(self, position: int) -> int:
+        is_past_slot = self._call.slot is not None and position >> CRC_BITS > self._call.slot
+        return 0 if is_past_slot else super()._next_covered(position)
 
 
 def _bytes_of(encoded: bytes) -> bytes:

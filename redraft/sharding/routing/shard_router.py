@@ -25,6 +25,7 @@ from itertools import chain
 from operator import attrgetter
 
 from redraft.commands import errors, parse
+from redraft.commands.cluster_scan import parse_cluster_scan
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import (
     AWAITS_LEADER,
@@ -35,6 +36,7 @@ from redraft.commands.traits import (
     NOT_TWICE,
     PICKS,
     SCANS,
+    SCANS_CLUSTER,
     UNWATCHES,
     WATCHES,
 )
@@ -54,7 +56,7 @@ from redraft.sharding.routing.held_sessions import HeldSessions
 from redraft.sharding.routing.local_shards import LocalShards
 from redraft.sharding.routing.locator import ShardLocator
 from redraft.sharding.routing.pipeline_batcher import PipelineBatcher
-from redraft.sharding.routing.scan import Scan
+from redraft.sharding.routing.scan import ClusterScan, Scan
 from redraft.sharding.routing.scatter_gather import Repeat, ScatterGather
 from redraft.sharding.transactions.splitting import (
     ReplyMerger,
@@ -577,6 +579,8 @@ class ShardRouter:
                 return None
             shard_indexes = self._slot_map.shard_indexes
             return split_by_keys(command, argv, lambda key: shard_indexes[key_slot(key)])
+        if SCANS_CLUSTER in command.traits:
+            return ClusterScan(self._slot_map, parse_cluster_scan(argv))
         if SCANS in command.traits:
             covered = set(self._local_shards.shard_indexes(command, session))
             return Scan(self._slot_map, covered, argv, parse.cursor(argv[1], self._node.has_redis_8_formats))

@@ -106,6 +106,13 @@ def test_an_unsupported_command_is_ignored_if_its_keys_are_left_out(done: list[A
     assert capsys.readouterr().out == 'warning: skipping the unknown command "FUTURE" where its first key is left out\n'
 
 
+def test_a_move_of_several_elements_is_applied_unless_only_one_list_is_selected(done: list[Any]) -> None:
+    lines = [b"0 LMOVEM %s LEFT RIGHT EXACTLY 2 BULK" % keys for keys in (b"a aa", b"b bb", b"b a")]
+    applier = apply(done, Selection((), ["a*"]), *lines)
+    assert done == [lines[:1]]
+    assert {each.subject: each.count for each in applier.obstacles} == {"LMOVEM": 1}
+
+
 def test_a_refused_script_without_keys_is_reported_whatever_keys_are_selected(done: list[Any]) -> None:
     applier = apply(done, Selection((), ["a*"], excluded_types=["set"]), b"0 EVAL script 0")
     assert applier.errors == ['"EVAL" "script" "0": a script may use keys of an excluded type']

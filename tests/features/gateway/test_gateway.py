@@ -51,6 +51,16 @@ def test_a_gateway_serves_commands_across_shards(fleet: GatewayFleet) -> None:
     assert say(fleet, client, "EVAL return(redis.call('get',KEYS[1])+redis.call('incr',KEYS[2])) 2 a b") == [7]
 
 
+@pytest.mark.parametrize("target", ["{a}done", "b"])
+def test_a_gateway_serves_bulk_moves_and_cluster_scans(fleet: GatewayFleet, target: str) -> None:
+    gateway = fleet.add_gateway()
+    waiter, client = gateway.connect(), gateway.connect()
+    assert say(fleet, waiter, f"BLMOVEM a {target} LEFT RIGHT 0 EXACTLY 2 BULK") == []
+    assert [say(fleet, client, f"RPUSH a {job}") for job in "123"] == [[1], [2], [1]]
+    assert waiter.replies() == [[b"1", b"2"]]
+    assert say(fleet, client, "CLUSTERSCAN 0") == [[b"0", [b"a", target.encode()]]]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("keys", ["a", "a b"])
 def test_a_blocked_client_survives_the_leader(fleet: GatewayFleet, keys: str) -> None:

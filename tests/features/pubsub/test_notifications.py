@@ -58,6 +58,15 @@ def test_events_of_transactions_and_blocked_clients_follow_execution_order(
     ]  # fmt: skip
 
 
+def test_a_move_of_several_elements_emits_one_push_and_one_pop(client: Client, listener: Client) -> None:
+    client("RPUSH a 1 2 3")
+    heard(listener)
+    client.pipeline("LMOVEM a b LEFT LEFT EXACTLY 4 OBO", "LMOVEM a a LEFT LEFT COUNT 3 OBO")
+    assert heard(listener) == ["a lpush", "a lpop"]
+    client("BLMOVEM a b LEFT RIGHT 0 COUNT 4 BULK")
+    assert heard(listener) == ["b new", "b rpush", "a lpop", "a del"]
+
+
 def test_active_expiry_emits_an_expired_event(world: World, client: Client, listener: Client) -> None:
     client("SET k 1 PX 100")
     assert heard(listener) == ["k new", "k set", "k expire"]

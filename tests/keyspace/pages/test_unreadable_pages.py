@@ -58,7 +58,11 @@ def test_the_value_stays_unreadable_if_the_report_aborts_the_entry() -> None:
 
 @pytest.mark.parametrize(
     ("add", "move", "count"),
-    [("RPUSH", "LMOVE good bad LEFT RIGHT", "LLEN"), ("SADD", "SMOVE good bad good0007", "SCARD")],
+    [
+        ("RPUSH", "LMOVE good bad LEFT RIGHT", "LLEN"),
+        ("RPUSH", "LMOVEM good bad LEFT RIGHT COUNT 9 BULK", "LLEN"),
+        ("SADD", "SMOVE good bad good0007", "SCARD"),
+    ],
 )
 def test_a_move_to_it_keeps_the_element(add: str, move: str, count: str) -> None:
     shell = damaged_shell(add)
@@ -108,7 +112,8 @@ MULTI_KEY_WRITES = {
     "XGROUP CREATE {0} g{1} 0 MKSTREAM | XADD {0} * f v": "XREADGROUP GROUP g5 c STREAMS a b > > | XGROUP DESTROY a g5",
     "XADD {0} * f v | XGROUP CREATE {0} g{1} 0 | XREADGROUP GROUP g5 c{1} STREAMS {0} >": "COPY a b REPLACE"
     " | XREADGROUP GROUP g5 c CLAIM 0 STREAMS a b > >",
-    "RPUSH {0} {0}{1:0800}": "LMOVE a b LEFT RIGHT | RPOPLPUSH a b | LMPOP 2 a b LEFT COUNT 99 | SORT a ALPHA STORE b",
+    "RPUSH {0} {0}{1:0800}": "LMOVE a b LEFT RIGHT | RPOPLPUSH a b | LMPOP 2 a b LEFT COUNT 99 | SORT a ALPHA STORE b"
+    " | LMOVEM a b LEFT RIGHT COUNT 30 BULK | LMOVEM a a RIGHT RIGHT COUNT 30 OBO | LMOVEM a a LEFT LEFT COUNT 999 OBO",
     "SADD {0} {0}{1} {0}{1:0800}": "SMOVE a b a7 | SUNIONSTORE a a b | SDIFFSTORE b a b",
     "ZADD {0} {1} {0}{1:0800}": "ZUNIONSTORE a 2 a b | ZRANGESTORE b a 0 -1 | ZMPOP 2 a b MIN COUNT 99",
     "APPEND {0} {1:040}": "BITOP OR a a b",

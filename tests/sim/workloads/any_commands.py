@@ -27,6 +27,7 @@ from oracle import (
     node_commands,
     option_commands,
     probabilistic_commands,
+    redis_8_10_commands,
     set_commands,
     sort_commands,
     sorted_set_commands,
@@ -74,6 +75,7 @@ FAMILIES = (
     sorted_set_commands.command, stream_commands.command, geo_commands.command, bit_commands.command,
     hyperloglog_commands.command, sort_commands.command, node_commands.command, others,
     blocking_commands.feeds, blocking_commands.feeds, blocking_commands.changes,
+    redis_8_10_commands.command | redis_8_10_commands.cluster_scan,
 )  # fmt: skip
 _stream, _group, _name = st.just(b"timed"), st.just(b"g"), st.sampled_from([b"a", b"b"])
 _short_ms = st.sampled_from([b"5", b"300", b"2000"])
@@ -135,8 +137,12 @@ def draws_redis_8() -> bool:
 
 def any_wait(random: Random) -> Command:
     """Return a random blocking command with a short timeout."""
-    found: Command = draw(blocking_commands.waits, random)
     timeout = random.choice(_TIMEOUTS)
+    found: Command
+    if random.random() < 0.15:
+        found = draw(redis_8_10_commands.waits(timeout, b"300"), random)
+        return found
+    found = draw(blocking_commands.waits, random)
     name = found[0].upper()
     if name == b"BLMPOP" or name == b"BZMPOP":
         return (found[0], timeout, *found[2:])

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from linearizability.list_append import Outcome
 
+from redraft.levels import REDIS_8_10
 from sim.checkers.ledger import EXTERNAL, Ledger, Transfer
 from sim.workloads.scripted_client import Command, Script, ScriptedClient
 from sim.workloads.transaction_round import REFUSALS, TransactionRound
@@ -43,6 +44,12 @@ class QueueRound(TransactionRound):
             (("BLPOP", *keys, seconds), pop),
             (("BLPOP", keys[0], seconds), Transfer((keys[0],), EXTERNAL)),
         ]
+        if self._cluster.initial_level >= REDIS_8_10:
+            amount = random.choice(("COUNT", "EXACTLY")), 2, "BULK"
+            choices += [
+                (("LMOVEM", *keys[:2], "LEFT", "RIGHT", *amount), move._replace(most=2)),
+                (("BLMOVEM", *keys[:2], "LEFT", "RIGHT", seconds, *amount), move._replace(most=2)),
+            ]
         draw = random.random()
         if draw < 0.45:
             return self._push(client)
@@ -79,6 +86,9 @@ class QueueRound(TransactionRound):
         outcome = self._outcome(client, reply, (*REFUSALS, "ERR no such key"))
         if outcome is Outcome.UNKNOWN:
             self._ledger.doubt(transfer)
+        elif outcome is Outcome.DONE and isinstance(reply, list) and transfer.to != EXTERNAL:
+            for element in reply:
+                self._ledger.book(element.decode(), transfer.sources[0], transfer.to)
         elif outcome is Outcome.DONE and isinstance(reply, list):
             key, popped = reply
             for element in popped if isinstance(popped, list) else [popped]:
@@ -113,6 +123,15 @@ class WakeupRound(QueueRound):
             self._spawn(self._produce)
             if self._random.random() < 0.3:
                 self._spawn(self._poll)
+        if self._cluster.initial_level >= REDIS_8_10 and self._random.random() < 0.4:
+            self._spawn(self._wait_in_vain)
+
+    def _wait_in_vain(self, client: ScriptedClient) -> Script:
+        """Wait for more elements than the round pushes, which must not hold up the consumers."""
+        source, to = self._keys[:2]
+        if self._connect(client):
+            command = "BLMOVEM", source, to, "LEFT", "RIGHT", 2, "EXACTLY", MAX_ELEMENTS, "BULK"
+            yield from self._call(client, command, Transfer((source,), to, most=0))
 
     def _consume(self, client: ScriptedClient) -> Script:
         if self._connect(client):

@@ -42,7 +42,7 @@ class WaitGroup:
     replies: dict[Wait, Reply] = field(default_factory=dict)
     """The replies that the last run of a try has found."""
     supply: int = 0
-    """For moves, how many elements the next try expects. It locks as many destinations."""
+    """How many moves the next try expects to serve. It locks as many destinations."""
     stale_shards: set[int] = field(default_factory=set)
     """The shards that expect the group to register again, or `ALL_SHARDS`. Any of them causes another try."""
 

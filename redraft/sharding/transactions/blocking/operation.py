@@ -83,7 +83,7 @@ class TryOperation(Operation):
         self._destinations = {wait: wait.call.destination for wait in moves}
         """The destinations that the try locks, by move. They are fixed here, since `plan` may be called again while the
         locks are held."""
-        self.max_added = len(self._destinations)
+        self.max_added = len(self._destinations) * group.call.demand
         self.may_add_more = False
         self.has_started = False
         self.is_urgent = False
@@ -106,7 +106,7 @@ class TryOperation(Operation):
         self.registration: Registration | None = None
         self.removed_from: set[int] = set()
         self.supply = 0
-        """The elements that are left for moves whose destinations it has not locked."""
+        """For how many moves, whose destinations it has not locked, elements are left."""
         self._layout: Layout = {}
         self._popped_from: set[int] = set()
         self._empty: set[bytes] = set()
@@ -197,15 +197,17 @@ class TryOperation(Operation):
         return NO_REPLY
 
     def _move(self, calls: Execution, wait: Wait) -> Reply:
-        """Returns None if it needs a destination that is not locked. An empty source needs none."""
+        """Returns None if it needs a destination that is not locked. A source with too few elements needs none."""
         (source,) = wait.call.keys
         is_locked = wait in self._destinations
         if not (is_locked and self._expected):
             length = calls.call(calls.shard_of(source), self.group.database, [b"LLEN", source], is_counted=False)
-            if length == 0 or isinstance(length, CommandError):
-                return NO_REPLY if length == 0 else length
+            if isinstance(length, CommandError):
+                return length
+            if isinstance(length, int) and length < wait.call.minimum:
+                return NO_REPLY
             if not is_locked:
-                self.supply = length if isinstance(length, int) else 0
+                self.supply = wait.call.count_served(length) if isinstance(length, int) else 0
                 return None
         return self._execute(calls, wait, [0])
 
@@ -220,7 +222,7 @@ class TryOperation(Operation):
         if isinstance(reply, PairMap) and len(self.group.waits) > 1:
             found = self._read.intersection([key for key, _ in reply])
             self._popped_from.update(map(calls.shard_of, found))
-            if self.group.began_ms:
+            if self.group.began_ms and not call.may_omit_streams:
                 self._empty = {*call.keys} - found
             self._unreserved = {
                 key for key in sorted(self._read - self._empty) if self._is_first(calls, calls.shard_of(key))

@@ -117,7 +117,7 @@ class CrossShardWaits:
         signature: Hashable = None
         awaits_next = not call.reads_streams or (call.consumes and {*call.argv[call.id_position(0) :]} == {b">"})
         if self._node.table.level >= SHARED_WAITS and awaits_next and not began_ms:
-            wanted = frozenset(call.keys), call.pops_left, call.demand, call.group, call.claim_ms
+            wanted = frozenset(call.keys), call.pops_left, call.demand, call.minimum, call.group, call.claim_ms
             signature = session.database, command.name, wanted
             group = self._next.get(signature)
             if group is not None:
@@ -166,7 +166,7 @@ class CrossShardWaits:
         if group is not None:
             group.stale_shards.add(shard)
             if not message.is_removed:  # a node's evicted placeholders are not all first in line
-                group.supply = max(group.supply, message.supply)
+                group.supply = max(group.supply, group.call.count_served(message.supply))
             self._try(group, is_urgent=group.call.consumes and not message.is_removed)
         elif shard < len(self._node.shards):
             self._withdraw(shard, message.token)

@@ -15,11 +15,13 @@ _STRATEGIES: dict[str, Strategy] = {
     **dict.fromkeys(("blpop", "brpop", "lmpop", "blmpop"), elements.pop_first),
     **dict.fromkeys(("bzpopmin", "bzpopmax", "zmpop", "bzmpop"), elements.pop_first),
     **dict.fromkeys(("lmove", "blmove", "rpoplpush", "brpoplpush"), elements.move_element),
+    **dict.fromkeys(("lmovem", "blmovem"), elements.move_elements),
     **dict.fromkeys(("xread", "xreadgroup"), streams.read_streams),
     "smove": elements.move_member,
     "msetnx": fan_out.msetnx,
     "msetex": fan_out.msetex,
     "scan": fan_out.scan,
+    "clusterscan": fan_out.cluster_scan,
     "randomkey": fan_out.random_key,
 }
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from redraft.commands.bulk_moves import parse_move
 from redraft.commands.command import Command, Reply
 from redraft.commands.key_finders import NumkeysFinder
 from redraft.commands.lists import move_ends
@@ -38,6 +39,26 @@ def move_element(calls: ShardCalls, command: Command, argv: list[bytes], databas
     if isinstance(element, bytes):
         _call(calls, database, b"LPUSH" if to_left else b"RPUSH", target, element)
     return element
+
+
+def move_elements(calls: ShardCalls, command: Command, argv: list[bytes], database: int) -> Reply:
+    """Execute LMOVEM or BLMOVEM."""
+    nothing = reply_without_keys(calls, command, argv)
+    move = parse_move(argv)
+    length = _call(calls, database, b"LLEN", move.source)
+    error = _call(calls, database, b"LLEN", move.target)
+    if isinstance(length, CommandError):
+        return length
+    if isinstance(length, int) and length < move.min_count:
+        return nothing
+    if isinstance(error, CommandError):
+        return error
+    popped = _call(calls, database, move.pop_name, move.source, b"%d" % move.max_count)
+    if not (isinstance(popped, list) and {*map(type, popped)} == {bytes}):  # an error or a wrong prediction
+        return popped
+    block = move.arranged(popped)
+    _call(calls, database, *move.push_call(block))
+    return block
 
 
 def move_member(calls: ShardCalls, command: Command, argv: list[bytes], database: int) -> Reply:

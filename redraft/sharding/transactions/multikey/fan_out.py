@@ -7,6 +7,7 @@ from itertools import chain
 from random import Random
 
 from redraft.commands import errors, expiry, parse
+from redraft.commands.cluster_scan import parse_cluster_scan
 from redraft.commands.command import Command, Reply
 from redraft.commands.conditional_strings import parse_msetex
 from redraft.commands.context import Context
@@ -96,6 +97,12 @@ def scan(calls: ShardCalls, command: Command, argv: list[bytes], database: int) 
     # As on one shard, a few keys with the pattern's prefix come in one reply.
     fits_one_reply = bool(glob.prefix(options.pattern)) and end == POSITIONS and len(found) <= SCAN_BUDGET_KEYS
     return list(found.take_page(len(found) if fits_one_reply else options.page_size))
+
+
+def cluster_scan(calls: ShardCalls, command: Command, argv: list[bytes], database: int) -> Reply:
+    """Execute CLUSTERSCAN as a `scan`."""
+    call = parse_cluster_scan(argv)
+    return call.reply(*scan(calls, command, call.scan_argv, database))
 
 
 @internal_read("REDRAFT DRAW", 2, summary="Get a random key that depends only on the data and seed, and the key count")

@@ -13,9 +13,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from redraft.commands.cluster_scan import parse_cluster_scan
 from redraft.commands.command import Command, Reply
 from redraft.commands.footprint import footprint
 from redraft.commands.scopes import Scope, covers
+from redraft.commands.traits import SCANS_CLUSTER
 from redraft.errors import CommandError
 from redraft.keyspace.scan_index import POSITIONS
 from redraft.sharding.transactions.prediction.calls import RunAborted, ShardCalls
@@ -53,7 +55,19 @@ class ScriptScans:
     def scan(
         self, command: Command, argv: list[bytes], database: int, type_of: Callable[[bytes], bytes | None]
     ) -> Reply:
-        """Execute a SCAN and return its reply or error. Raises RunAborted."""
+        """Execute a SCAN or CLUSTERSCAN and return its reply or error. Raises RunAborted."""
+        if SCANS_CLUSTER not in command.traits:
+            return self._scan(command, argv, database, type_of)
+        try:
+            call = parse_cluster_scan(argv)
+        except CommandError as error:
+            return error.with_traceback(None)
+        reply = self._scan(self._calls.table.lookup(call.scan_argv), call.scan_argv, database, type_of)
+        return reply if isinstance(reply, CommandError) else call.reply(*reply)
+
+    def _scan(
+        self, command: Command, argv: list[bytes], database: int, type_of: Callable[[bytes], bytes | None]
+    ) -> Reply:
         name: tuple[int | bytes, ...] = (database, *argv[2:])
         iteration = self._iterations.pop(name, None)
         if iteration is None or iteration.cursor != argv[1]:
