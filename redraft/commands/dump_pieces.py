@@ -34,7 +34,7 @@ def features_in(value: AnyValue, now_ms: int) -> set[Feature]:
     return set() if isinstance(value, Paged) else features_of(content_of(value, now_ms))
 
 
-def pieces_of(value: AnyValue, rdb_format: Format, now_ms: int) -> Iterator[bytes]:
+def pieces_of(value: AnyValue, rdb_format: Format, now_ms: int, *, short_back_lengths: bool = False) -> Iterator[bytes]:
     """The encoding of a value. The first piece begins with the type byte. There is none if all fields have expired."""
     if isinstance(value, PagedMembers) and not value.compact:
         return _members(value, rdb_format, now_ms)
@@ -43,7 +43,7 @@ def pieces_of(value: AnyValue, rdb_format: Format, now_ms: int) -> Iterator[byte
     if isinstance(value, PagedList):
         return encode.list_pieces(value)
     if isinstance(value, PagedStream):
-        return _stream(value, rdb_format, now_ms)
+        return _stream(value, rdb_format, now_ms, short_back_lengths=short_back_lengths)
     return iter(() if has_expired(content := content_of(value, now_ms)) else (encode.encode(content, rdb_format),))
 
 
@@ -82,7 +82,7 @@ def _has_activity(group: Group) -> bool:
     return any(times[name] != group.seen_ms[name] for times in (group.polled_ms, group.active_ms) for name in times)
 
 
-def _stream(value: PagedStream, rdb_format: Format, now_ms: int) -> Iterator[bytes]:
+def _stream(value: PagedStream, rdb_format: Format, now_ms: int, *, short_back_lengths: bool) -> Iterator[bytes]:
     features = _stream_features(value, now_ms) & rdb_format.features
     group_rows = _group_rows if Feature.RELEASED_ENTRIES in features else _reduced_group_rows
     producers = value.producers if value.producers and Feature.IDEMPOTENCY in features else Producers()
@@ -91,7 +91,7 @@ def _stream(value: PagedStream, rdb_format: Format, now_ms: int) -> Iterator[byt
         (group_rows(group) for _, group in sorted(value.groups.items())),
         producers.count_unexpired(now_ms)[0], producers.unexpired(now_ms),
     )  # fmt: skip
-    return encode.stream_pieces(stream_header(value), rows, features)
+    return encode.stream_pieces(stream_header(value), rows, features, short_back_lengths=short_back_lengths)
 
 
 def _group_rows(group: Group) -> stream.GroupRows:

@@ -35,8 +35,9 @@ _STREAM_TYPES = {
 _DOUBLE = struct.Struct("<d")
 
 
-def encode(content: Content, rdb_format: Format = REDIS_8_8) -> bytes:
-    """Encode as much of a value as the format can hold, in the oldest possible encoding, including its type byte."""
+def encode(content: Content, rdb_format: Format = REDIS_8_8, *, short_back_lengths: bool = False) -> bytes:
+    """Encode as much of a value as the format can hold, in the oldest possible encoding, including its type byte.
+    `short_back_lengths` is for Redis 8.8 and 8.10 (`listpack`); other releases cannot always read the result."""
     content = reduced(content, rdb_format.features)
     match content:
         case StringContent(data):
@@ -52,7 +53,8 @@ def encode(content: Content, rdb_format: Format = REDIS_8_8) -> bytes:
         case SortedSetContent(pairs, compact):
             return _sorted_set(pairs, compact)
         case StreamContent():
-            return b"".join(stream_pieces(content, stream.rows_of(content), features_of(content)))
+            rows, features = stream.rows_of(content), features_of(content)
+            return b"".join(stream_pieces(content, rows, features, short_back_lengths=short_back_lengths))
         case ModuleContent():
             return content.encode()
 
@@ -136,10 +138,13 @@ def sorted_set_pieces(count: int, backwards: Iterable[tuple[float, bytes]]) -> I
     return _counted(types.ZSET_2, count, (string(member) + _DOUBLE.pack(score) for score, member in backwards))
 
 
-def stream_pieces(content: StreamContent, rows: stream.Rows, features: Iterable[Feature]) -> Iterator[bytes]:
+def stream_pieces(
+    content: StreamContent, rows: stream.Rows, features: Iterable[Feature], *, short_back_lengths: bool = False
+) -> Iterator[bytes]:
     """Encode a stream in the oldest version that has the features; see `stream.pieces`."""
     kind = max([types.STREAM_LISTPACKS_2, *(_STREAM_TYPES[each] for each in features)])
-    return joined(chain([bytes((kind,))], stream.pieces(content, rows, types.STREAM_VERSIONS[kind])))
+    pieces = stream.pieces(content, rows, types.STREAM_VERSIONS[kind], short_back_lengths=short_back_lengths)
+    return joined(chain([bytes((kind,))], pieces))
 
 
 def _interleave(some: Iterable[bytes], others: Iterable[bytes]) -> list[bytes]:

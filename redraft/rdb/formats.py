@@ -36,6 +36,11 @@ class Format(NamedTuple):
         """The release's name in prose."""
         return self.name.replace("-", " ").capitalize()
 
+    @property
+    def needs_short_back_lengths(self) -> bool:
+        """Whether the release misreads the usual back-length of some listpack elements (`listpack`)."""
+        return self == REDIS_8_8
+
 
 REDIS_7_0 = Format("redis-7.0", "7.0.15", 10, frozenset())
 REDIS_7_2 = Format("redis-7.2", "7.2.0", 11, frozenset({Feature.ACTIVE_TIMES}))

@@ -19,8 +19,8 @@ A string that is the decimal form of a 64-bit integer is stored as an integer, a
 | `f0` | a string | 4 bytes: the length, little endian; the string |
 
 At three sizes of an element, Redis 8.8 and 8.10 write a back-length that is one byte shorter than that of all other
-releases, and they misread the usual one. Both forms are read here, and the usual one is written. Writers avoid such
-elements where the format allows (`is_portable`).
+releases, and they misread the usual one. Both forms are read here. Writers avoid such elements where the format allows
+(`is_portable`). Elsewhere they write the usual form, unless the data is for those releases (`shortened`).
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ COUNT_UNKNOWN = 0xFFFF
 
 _AMBIGUOUS_SIZES = (2**14 - 1, 2**21 - 1, 2**28 - 1)
 """The sizes of an element, with its header, that have two forms of back-length."""
+_AMBIGUOUS_BY_ENCODED_SIZE = {size + tail_bytes: size for tail_bytes, size in enumerate(_AMBIGUOUS_SIZES, 3)}
 _LONG_HEADER_BYTES = 5
 _AMBIGUOUS_STRING_SIZES = frozenset(size - _LONG_HEADER_BYTES for size in _AMBIGUOUS_SIZES)
 
@@ -128,6 +129,12 @@ def element(data: bytes) -> bytes:
     if size < 4096:
         return bytes((0xE0 | size >> 8, size & 0xFF)) + data + _backlen(size + 2)
     return b"\xf0" + size.to_bytes(4, "little") + data + _backlen(size + 5)
+
+
+def shortened(encoded: bytes) -> bytes:
+    """An encoded element with the back-length that Redis 8.8 and 8.10 expect."""
+    size = _AMBIGUOUS_BY_ENCODED_SIZE.get(len(encoded))
+    return encoded if size is None else encoded[:size] + b"\x7f" + encoded[size + 2 :]
 
 
 def integer(number: int) -> bytes:

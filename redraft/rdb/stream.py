@@ -241,12 +241,12 @@ def _group_rows(group: StreamGroup) -> GroupRows:
     return GroupRows(len(pending), pending, len(owned), consumers, len(group.released), group.released)
 
 
-def pieces(content: StreamContent, rows: Rows, version: int) -> Iterator[bytes]:
+def pieces(content: StreamContent, rows: Rows, version: int, *, short_back_lengths: bool = False) -> Iterator[bytes]:
     """Encode a stream, without the type byte, in a format version from 2 on that can hold it. `rows` takes the place
     of its lists."""
     yield length(rows.node_count)
     for node in rows.nodes:
-        packed = stream_node.write(node)
+        packed = stream_node.write(node, short_back_lengths=short_back_lengths)
         yield b"".join([length(ID_BYTES), _raw_id(node.first), length(len(packed)), packed])
     yield length(rows.size) + _id(content.last_id) + _id(rows.first_id) + _id(content.max_deleted_id)
     yield length(content.entries_added) + length(len(content.groups))

@@ -80,8 +80,8 @@ def read(first: int, data: bytes, *, strict: bool = True, is_legacy: bool = Fals
     return StreamNode(first, last, deleted, names, entries, len(data))
 
 
-def write(node: StreamNode) -> bytes:
-    """Encode a node as a listpack."""
+def write(node: StreamNode, *, short_back_lengths: bool = False) -> bytes:
+    """Encode a node as a listpack. `short_back_lengths` selects the form of `listpack.shortened`."""
     integer, element = listpack.integer, listpack.element
     cells = [integer(len(node.entries)), integer(node.deleted), integer(len(node.names))]
     cells += map(element, node.names)
@@ -97,7 +97,7 @@ def write(node: StreamNode) -> bytes:
         cells += map(element, fields[1::2] if same else fields)
         cells.append(integer(len(node.names) + 3 if same else len(fields) + 4))
     _add_deleted(cells, node, node.last, deleted_last)
-    return listpack.join(cells)
+    return listpack.join([*map(listpack.shortened, cells)] if short_back_lengths else cells)
 
 
 def _add_deleted(cells: list[bytes], node: StreamNode, number: int, count: int) -> None:

@@ -22,13 +22,16 @@ def for_redis(commands: bytes, rdb_format: Format) -> bytes:
     return finished(conversion(commands, rdb_format))
 
 
-def conversion(commands: bytes, rdb_format: Format) -> Generator[None, None, bytes]:
-    """`for_redis` in short steps."""
+def conversion(
+    commands: bytes, rdb_format: Format, *, short_back_lengths: bool = False
+) -> Generator[None, None, bytes]:
+    """`for_redis` in short steps. See `encode.encode` for `short_back_lengths`."""
     calls = []
     for argv in unpack_calls(commands):
         match argv:
             case [b"REDRAFT", b"STORE", key, record, *_] if record:
-                data = payload.seal((yield from _encoding(record, rdb_format)), rdb_format.version)
+                body = yield from _encoding(record, rdb_format, short_back_lengths=short_back_lengths)
+                data = payload.seal(body, rdb_format.version)
                 deadline_ms = codec.deadline_of(record)
                 time = b"0" if deadline_ms is None else b"%d" % max(1, deadline_ms)
                 calls.append([b"RESTORE", key, time, data, b"REPLACE", b"ABSTTL"])
@@ -62,12 +65,12 @@ def _converted(argv: list[bytes], rdb_format: Format) -> list[list[bytes]]:
     return calls
 
 
-def _encoding(record: bytes, rdb_format: Format) -> Generator[None, None, bytes]:
+def _encoding(record: bytes, rdb_format: Format, *, short_back_lengths: bool) -> Generator[None, None, bytes]:
     """A large list, set, hash or sorted set is converted slice by slice, without building the value."""
     tag = record[0] & codec.TYPE_MASK
     body = memoryview(codec.with_deadline(record, None))[1:]
     if len(record) <= STEP_BYTES or tag not in (codec.TAG_LIST, codec.TAG_SET, codec.TAG_HASH, codec.TAG_ZSET):
-        return encode.encode(content_of(codec.decode(record)[0]), rdb_format)
+        return encode.encode(content_of(codec.decode(record)[0]), rdb_format, short_back_lengths=short_back_lengths)
     count = slices.count_members(body)
     rows = 2 if tag == codec.TAG_HASH else 1
     strings = chain.from_iterable(slices.decode_slices(body, slices.decode_strings, rows))

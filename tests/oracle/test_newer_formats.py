@@ -16,6 +16,7 @@ from redraft.cli.importing.selection import Selection
 from redraft.rdb import payload
 from redraft.rdb.errors import PayloadError
 from redraft.shard.entry import pack
+from redraft.testing import wait_until
 from support.command_line import redraft, redraft_json
 from support.processes import Connection, RedisServer, ReplyError, Server
 from support.releases import server_program
@@ -151,6 +152,22 @@ def test_an_export_for_an_older_release_states_its_loss(
     for key in VALUES.keys() - {"released"}:
         assert state(theirs, key, release) == state(ours, key, release)
     assert theirs("XAUTOCLAIM", "released", "g", "d", 9_000_000, 0, "JUSTID")[1] == [b"1-0", b"3-0"]
+
+
+@pytest.mark.parametrize(("release", "name"), [("redis8", "redis-8.8"), ("redis7", "redis-7.0")])
+def test_an_export_has_the_back_lengths_that_its_release_reads(
+    ours: Connection, server: Server, start: Start, tmp_path: Path, release: str, name: str
+) -> None:
+    sizes = {"small": 2**14 - 6, "paged": 2**21 - 6}
+    for key, size in sizes.items():
+        ours("XADD", key, 1, "f", b"x" * size, "g", 1)
+        ours("XADD", key, 2, b"n" * size, 2)
+    redraft_json("export", "--rdb", tmp_path / "dump.rdb", "-a", f"127.0.0.1:{server.port}", "--for", name)
+    theirs = start(release)
+    wait_until(lambda: theirs("PING") == b"PONG")
+    for key in sizes:
+        assert theirs("XRANGE", key, "-", "+") == ours("XRANGE", key, "-", "+")
+        assert theirs("XREVRANGE", key, "+", "-") == ours("XREVRANGE", key, "+", "-")
 
 
 def write_aof(path: Path, lines: str) -> Path:

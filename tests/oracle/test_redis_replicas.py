@@ -97,6 +97,18 @@ def test_all_types_follow_across_a_broken_link_a_split_and_a_stopped_replica(sta
     assert b"sync_full:1\r\nsync_partial_ok:2\r\n" in source("INFO", "stats")
 
 
+def test_redis_8_8_gets_streams_with_its_own_back_lengths(start, redis):
+    server = start("--initial-shards", "3", "--repl-format", "redis-8.8")
+    source = Connection(server.port)
+    source("XADD", "a", 1, "f", b"x" * (2**14 - 6), "g", 1)
+    replica = redis("redis8", "--replicaof", "127.0.0.1", server.port)
+    drain(source)
+    assert source("COPY", "a", "b") == 1  # to another shard, so that it is sent as a payload
+    drain(source)
+    for key in "ab":
+        assert Connection(replica.port)("XRANGE", key, "-", "+") == source("XRANGE", key, "-", "+")
+
+
 def test_a_replica_that_lacks_a_type_logs_why_and_keeps_its_data(server, redis, tmp_path):
     source, replica = Connection(server.port), redis("redis7", "--replicaof", "127.0.0.1", server.port)
     source("HSET", "h", "f", "v")

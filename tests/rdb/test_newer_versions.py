@@ -154,6 +154,7 @@ def test_both_forms_of_a_back_length_are_read(size):
     elements = [b"x" * size, b"tail"]
     usual = listpack.element(elements[0])
     short = usual[: size + 5] + b"\x7f" + usual[size + 7 :]
+    assert (listpack.shortened(usual), listpack.shortened(usual + b"x")) == (short, usual + b"x")
     bodies = [b"\x12\x01\x02" + string(listpack.join([each, listpack.element(b"tail")])) for each in (usual, short)]
     assert [payload.load(payload.seal(body)) for body in bodies] == [ListContent(elements)] * 2
     assert payload.load(payload.seal(bodies[0]), is_legacy=True) == ListContent(elements)

@@ -73,6 +73,7 @@ def chunks(checkpoint: Checkpoint, parts: RdbContents, rdb_format: Format, now_m
 
 def _records(scan: Scan, rdb_format: Format, now_ms: int) -> Iterator[bytes]:
     omitted: Counter[Feature] = Counter()
+    is_short = rdb_format.needs_short_back_lengths
     last = None
     for number, key, record in scan.records():
         value, deadline_ms = scan.decode(record)
@@ -81,12 +82,13 @@ def _records(scan: Scan, rdb_format: Format, now_ms: int) -> Iterator[bytes]:
             last = number
         if isinstance(value, Paged):
             omitted.update(features_in(value, now_ms) - rdb_format.features)
-            for position, piece in enumerate(pieces_of(value, rdb_format, now_ms)):
+            for position, piece in enumerate(pieces_of(value, rdb_format, now_ms, short_back_lengths=is_short)):
                 yield piece if position else file_writer.key(key, deadline_ms, piece)
         elif not has_expired(content := content_of(value, now_ms)):
             if features := features_of(content):
                 omitted.update(features - rdb_format.features)
-            yield file_writer.key(key, deadline_ms, encode(content, rdb_format))
-        value = content = None  # type: ignore[assignment]
+            body = encode(content, rdb_format, short_back_lengths=is_short)
+            yield file_writer.key(key, deadline_ms, body)
+        value = content = body = None  # type: ignore[assignment]
     for feature, count in sorted(omitted.items()):
         yield file_writer.note(OMITTED + feature.encode(), b"%d" % count)

@@ -233,7 +233,8 @@ class Link:
         if batch.needs & Needs.TRANSLATION.value:
             features = needed.features | FORMATS[history.rdb_format].features
             rdb_format = self.handshake.rdb_format(self._node.settings, features)
-            commands = await in_steps(self._node, conversion(commands, rdb_format))
+            is_short = rdb_format.needs_short_back_lengths and self.handshake.is_server
+            commands = await in_steps(self._node, conversion(commands, rdb_format, short_back_lengths=is_short))
         return batch, commands and b"".join((MULTI, commands, EXEC))
 
     async def _keep_alive(self, history: History, position: Position) -> None:
