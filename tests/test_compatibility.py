@@ -43,6 +43,7 @@ LATER_COMMANDS = {
     "SEXPIRETIME", "SPERSIST", "SPEXPIRE", "SPEXPIREAT", "SPEXPIRETIME", "SPTTL", "STTL", "ZMOVE", "ZMOVEMEMBER",
     "PHDEL", "PHGET", "PHGETALL", "PHMGET", "PHMSET", "PHPATHCOUNT", "PHPATHDEL", "PHPATHEXISTS",  # Valkey 9.2
     "PHPATHSCAN", "PHPREFIXES", "PHSCAN", "PHSET",
+    "ACL DELROLE", "ACL DIGEST", "ACL GETROLE", "ACL ROLES", "ACL SETROLE", "CONFIG INFO",
 }  # fmt: skip
 """The commands that are known from the documentation of releases for which the tests have no server."""
 

@@ -25,6 +25,9 @@ _NAMES_BY_REASON = {
     "it is internal to Redis's slot migration": "trimslots cluster|syncslots",
     "use CLUSTER MIGRATION": "cluster|migrateslots cluster|getslotmigrations cluster|cancelslotmigrations",
     "use CLUSTER GETKEYSINSLOT and UNLINK": "cluster|flushslot",
+    "redraft has no ACL roles; give the rules to each user": "acl|delrole acl|getrole acl|roles acl|setrole",
+    "users are replicated, so all nodes have the same; use ACL LIST": "acl|digest",
+    "use CONFIG GET": "config|info",
 }
 REASONS = {name.encode(): reason for reason, names in _NAMES_BY_REASON.items() for name in names.split()}
 """By the command's full lower-case name (`replicaof`, `cluster|flushslot`)."""

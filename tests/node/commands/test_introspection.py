@@ -89,6 +89,7 @@ def test_memory_subcommands_reply(client: Client) -> None:
     [
         ("TS.GET k", "ERR unknown command 'TS.GET': unsupported: redraft has no time series type"),
         ("REPLICAOF no one", "ERR unknown command 'REPLICAOF': unsupported: join a Raft cluster instead"),
+        ("CONFIG INFO *", "ERR unknown subcommand 'INFO': unsupported: use CONFIG GET"),
         ("acl nosuch x", "ERR unknown subcommand 'nosuch'. Try ACL HELP."),
         ("NOSUCH x", "ERR unknown command 'NOSUCH', with args beginning with: 'x' "),
     ],
