@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from itertools import chain
 from random import Random
 from typing import NamedTuple
 
 import pytest
 
-from support.cross_shard import LAYOUTS, A, B, C, key_in, sharded_fleet
+from support.cross_shard import LAYOUTS, A, B, C, D, key_in, sharded_fleet
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.tries import tries
 
@@ -156,3 +157,42 @@ def test_random_waiters_get_what_a_model_gives_them(fleet, seed):
         assert got == serve(lists, waits), step
         for name, elements in lists.items():
             assert sorted(run(fleet, f"LRANGE {name} 0 -1")[0]) == sorted(elements), step
+
+
+@pytest.mark.slow(quick_cases=4)
+@pytest.mark.parametrize("seed", range(tries(3)))
+def test_racing_waiters_lose_no_element_and_miss_no_wakeup(fleet, seed, caplog):
+    random = Random(seed)
+    sources, targets = [A, A2, B], [C, *[f"{{{A}}}{number}" for number in range(12)]]
+    waits, pushed, popped = [], [], []
+    for step in range(120):
+        client = fleet[random.randint(1, len(fleet.worlds))].connect()
+        source, count = random.choice([A, *sources]), random.randint(1, 4)
+        target, choice = random.choice(sources * 2 + targets), random.random()
+        elements = [f"{step}.{number}" for number in range(count)]
+        push = f"RPUSH {source} {' '.join(elements)}"
+        if choice < 0.35:
+            client.ask(f"BLMOVEM {source} {target} LEFT RIGHT 0 EXACTLY {count} BULK")
+            waits.append(Wait(client, source, target, count, count))
+        elif choice < 0.5:
+            client.ask(f"BLPOP {source} {random.choice([source, D])} 0")
+            waits.append(Wait(client, source, None, 1, 1))
+        elif choice < 0.6:
+            client.ask(f"LMOVEM {source} {target} RIGHT LEFT COUNT {count} OBO")
+        else:
+            client.ask(*random.choice([[push], ["MULTI", push, f"LLEN {C}", "EXEC"]]))
+            pushed += elements
+        for _ in range(random.choice([0, 0, 1, 3, 10])):
+            fleet.tick_all()
+    fleet.pass_time(3 * RAFT_TICK_MS)  # a coordinator may delay a batch briefly
+    lists = {key: run(fleet, f"LRANGE {key} 0 -1")[0] for key in sources + targets}
+    for wait in waits:
+        replies = wait.client.replies()
+        if not replies:
+            assert len(lists[wait.source]) < wait.least
+        elif wait.target is None:
+            popped.append(replies[0][1])
+        else:
+            assert len(replies[0]) == wait.least
+    assert sorted(chain(popped, *lists.values())) == sorted(map(str.encode, pushed))
+    assert not [each for each in caplog.records if each.levelname == "ERROR"]
