@@ -80,7 +80,8 @@ class ItemList(list[bytes]):
         """The memory of the items."""
 
     def __setitem__(self, position: Any, item: Any) -> None:
-        self.items_bytes += bytes_for_length(len(item)) - bytes_for_length(len(self[position]))
+        if len(item) != len(self[position]):
+            self.items_bytes += bytes_for_length(len(item)) - bytes_for_length(len(self[position]))
         list.__setitem__(self, position, item)
 
     def extend(self, items: Iterable[bytes]) -> None:

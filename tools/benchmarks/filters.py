@@ -1,8 +1,8 @@
-"""Compare the server's CPU time for BF.ADD and BF.EXISTS with that for SADD and SISMEMBER. Takes about two minutes.
+"""Compare the server's CPU time for BF.ADD and BF.EXISTS with that for SADD and SISMEMBER. Takes about three minutes.
 
-Fifty clients use one key, first without and then with pipelines. Each round adds new items to an empty set and to an
-empty filter with an error rate of 1%, and then looks up as many, of which half exist. The small filter has room for
-exactly these items, and the large one is paged. Each figure is the median of the rounds, and includes the flushes.
+Fifty clients use one key, without and with pipelines. Each round adds new items, and then looks up as many, of which
+half exist. A small value begins empty, and the filter has room for exactly these items at an error rate of 1%. A large
+value takes about 40 MB, and is paged. Each figure is the median of the rounds. That of a write includes its flush.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import sys
 from collections import defaultdict
 from contextlib import closing
+from itertools import product
 from pathlib import Path
 from statistics import median
 
@@ -23,17 +24,22 @@ from benchmarks.common import (
     temporary_directory,
     write_json,
 )
-from benchmarks.load import LoadError, Pool, check_replies, encode
+from benchmarks.load import LoadError, Pool, bulk_load, check_replies, encode
 from benchmarks.systems import System, running
 
 PIPELINES = 1, 16
-LARGE_CAPACITY = 30_000_000
-"""About 40 MB."""
+SIZES = "small", "large"
+LARGE_CAPACITY, LARGE_MEMBERS = 30_000_000, 600_000
+COMMANDS = {"set": ("SADD", "SISMEMBER"), "filter": ("BF.ADD", "BF.EXISTS")}
 
 
-def cpu_us_per_call(system: System, name: str, numbers: range, pipeline: int) -> float:
-    """Call a command on the key `k` for each of some items."""
-    calls = [(name, "k", f"https://example.org/{number}") for number in numbers]
+def item(number: int) -> str:
+    return f"https://example.org/{number * 2654435761 % (1 << 32)}"
+
+
+def cpu_us_per_call(system: System, name: str, key: str, numbers: range, pipeline: int) -> float:
+    """Call a command for each of some items, and flush."""
+    calls = [(name, key, item(number)) for number in numbers]
     requests = [encode(calls[start : start + pipeline]) for start in range(0, len(calls), pipeline)]
     with closing(Pool(system.port)) as pool:
         before = system.cpu_seconds()
@@ -42,25 +48,25 @@ def cpu_us_per_call(system: System, name: str, numbers: range, pipeline: int) ->
                 list(pool.receive())
             pool.send(request)
         pool.drain()
+        check_replies(system.port, [("SAVE",)])
         return 1e6 * (system.cpu_seconds() - before) / len(calls)
 
 
 def measure(system: System, items: int, rounds: int) -> dict[str, float]:
-    """The cost of each case, in µs."""
-    subjects = {
-        "set": ("SADD", "SISMEMBER", []),
-        "small filter": ("BF.ADD", "BF.EXISTS", [("BF.RESERVE", "k", "0.01", items)]),
-        "large filter": ("BF.ADD", "BF.EXISTS", [("BF.RESERVE", "k", "0.01", LARGE_CAPACITY)]),
-    }
-    costs = defaultdict(list)
-    for _ in range(rounds):
-        for pipeline in PIPELINES:
-            for subject, (add, look_up, create) in subjects.items():
-                check_replies(system.port, [("DEL", "k"), *create, ("SAVE",)])
-                costs[f"{subject} add {pipeline}"].append(cpu_us_per_call(system, add, range(items), pipeline))
-                check_replies(system.port, [("SAVE",)])
-                half_added = range(0, 2 * items, 2)
-                costs[f"{subject} look up {pipeline}"].append(cpu_us_per_call(system, look_up, half_added, pipeline))
+    """The cost of each command, size and pipeline, in µs."""
+    starts = range(0, LARGE_MEMBERS, 100)
+    bulk_load(system.port, (("SADD", "large set", *map(item, range(start, start + 100))) for start in starts))
+    check_replies(system.port, [("BF.RESERVE", "large filter", "0.01", LARGE_CAPACITY)])
+    costs, first = defaultdict(list), LARGE_MEMBERS
+    for _, pipeline in product(range(rounds), PIPELINES):
+        emptying = [("DEL", "small set", "small filter"), ("BF.RESERVE", "small filter", "0.01", items), ("SAVE",)]
+        check_replies(system.port, emptying)
+        added, looked_up = range(first, first + items), range(first, first + 2 * items, 2)
+        for size, (kind, names) in product(SIZES, COMMANDS.items()):
+            for name, numbers in zip(names, (added, looked_up), strict=True):
+                cost = cpu_us_per_call(system, name, f"{size} {kind}", numbers, pipeline)
+                costs[f"{name} {size} {pipeline}"].append(cost)
+        first += items
     return {case: median(values) for case, values in costs.items()}
 
 
@@ -78,12 +84,8 @@ def main(argv: list[str]) -> None:
     except (LoadError, OSError) as error:
         sys.exit(f"the benchmark failed: {error}")
     rows = []
-    for operation in "add", "look up":
-        for pipeline in PIPELINES:
-            of_set, *of_filters = (
-                costs[f"{each} {operation} {pipeline}"] for each in ("set", "small filter", "large filter")
-            )
-            ratios = [f"{cost:.1f} ({cost / of_set:.1f}×)" for cost in of_filters]
-            rows.append([operation.capitalize(), str(pipeline), f"{of_set:.1f}", *ratios])
-    print(markdown_table(["Operation", "Pipeline", "Set, µs", "Small filter, µs", "Filter of 40 MB, µs"], rows))
+    for (baseline, name), size, pipeline in product(zip(*COMMANDS.values(), strict=True), SIZES, PIPELINES):
+        of_set, of_filter = (costs[f"{each} {size} {pipeline}"] for each in (baseline, name))
+        rows.append([name, size, str(pipeline), f"{of_filter:.1f}", f"{of_set:.1f}", f"{of_filter / of_set:.2f}"])
+    print(markdown_table(["Command", "Value", "Pipeline", "CPU, µs", "With a set, µs", "Ratio"], rows))
     write_json(options.json, costs)

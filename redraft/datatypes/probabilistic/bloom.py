@@ -137,14 +137,14 @@ class BloomFilter(Composite[Header]):
         if next_layer is not None:
             self.append_layer(next_layer, blocks.append_zeros(items, next_layer.size_bytes, is_allocated=False))
         layer = self.header.layers[-1]
-        (number, step), bits, address = hashes, layer.bits, layer.address
+        (number, step), bits, first_bit = hashes, layer.bits, 8 * layer.address
         for _ in range(layer.hash_count):
-            bit = number % bits
-            at = address + (bit >> 3)
-            block = items[at >> BLOCK_BITS] or ZEROS
-            if not block[at & OFFSET_MASK] >> (bit & 7) & 1:
+            bit = first_bit + number % bits
+            position, offset, mask = bit >> BLOCK_BITS + 3, bit >> 3 & OFFSET_MASK, 1 << (bit & 7)
+            block = items[position] or ZEROS
+            if not block[offset] & mask:
                 changed = bytearray(block)
-                changed[at & OFFSET_MASK] |= 1 << (bit & 7)
-                items[at >> BLOCK_BITS] = bytes(changed)
+                changed[offset] |= mask
+                items[position] = bytes(changed)
             number = number + step & MASK_64
         self.header.count += 1

@@ -16,7 +16,7 @@ from weakref import ref
 
 from xxhash import xxh3_64_intdigest
 
-from redraft.values.btree.kinds import Kind
+from redraft.values.btree.kinds import Kind, Strings
 from redraft.values.btree.page import Page
 
 DEFAULT_PAGE_BYTES = 8 << 10
@@ -70,7 +70,7 @@ class PageCache:
 
     def charge(self, page: Page, added_bytes: int, is_live: bool = False) -> None:
         """Count a change in a page's memory. `is_live` says that the page is a live leaf."""
-        if is_live:
+        if is_live and id(page) in self._live:
             self.live_bytes += added_bytes
         page.charged_bytes += added_bytes
         page.account.resident_bytes += added_bytes
@@ -88,12 +88,14 @@ class PageCache:
     # Packing.
 
     def add_live(self, page: Page, kind: Kind[Any]) -> None:
-        """Count a new live leaf, and pack older ones to make room."""
-        while self.live_bytes > self.max_live_bytes:
-            self.pack_oldest(1)
+        """Count a new live leaf, and pack older ones to make room. A leaf that consists of one long string is never
+        packed, since that would save no memory and make the next write copy it."""
         self.charge(page, PAGE_OVERHEAD_BYTES + kind.live_bytes(page))
-        self.live_bytes += page.charged_bytes
-        self._live[id(page)] = ref(page), kind
+        if page.count > 1 or 2 * page.size_bytes <= self.page_bytes or type(kind) is not Strings:
+            while self.live_bytes > self.max_live_bytes:
+                self.pack_oldest(1)
+            self.live_bytes += page.charged_bytes
+            self._live[id(page)] = ref(page), kind
         self.has_grown = True
         self.on_grown()
 
