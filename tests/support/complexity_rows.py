@@ -44,7 +44,7 @@ def data(size: int) -> Iterator[tuple[object, ...]]:
         yield "PFDEBUG", "TODENSE", name
     yield "JSON.SET", "array", "$", json.dumps({"n": 1, "s": "x", "b": True, "few": [1], "all": [*numbers]})
     yield "JSON.SET", "object", "$", json.dumps(dict.fromkeys(members, 1))
-    yield "BF.INSERT", "bloom", "CAPACITY", 200 * size, "ITEMS", *members[:50]
+    yield "BF.INSERT", "bloom", "CAPACITY", 400 * size, "ERROR", 0.25, "ITEMS", *members[:50]
     yield "CF.INSERT", "cuckoo", "CAPACITY", 200 * size, "ITEMS", *members[:200]
     yield "CMS.INITBYDIM", "sketch", 50 * size, 2
     yield "TOPK.RESERVE", "top", 5, 25 * size, 2, 0.9

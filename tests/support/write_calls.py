@@ -80,6 +80,7 @@ _BY_COMMAND_AND_NAME = {
     "xreadgroup id": "> > > 0 2-1",
     "xautoclaim start": _IDS,
     "cms.initbydim width": "0 3",
+    "cms.incrby increment": "0 1 100 -1",  # an overflow is an error at a Redis replica too
     "topk.reserve width": "0 3",
     "setbit value": "0 1",
     "zremrangebylex min": "- [a (c",

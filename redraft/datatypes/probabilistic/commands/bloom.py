@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from redraft.commands import parse
 from redraft.commands.command import Reply
 from redraft.commands.context import Context
+from redraft.commands.shared_effects import record_module_call
 from redraft.datatypes.probabilistic import blocks
 from redraft.datatypes.probabilistic.bloom import (
     EXACT_SIZES,
@@ -126,6 +127,13 @@ def _add_all(context: Context, key: bytes, bloom: BloomFilter, items: list[bytes
     return replies
 
 
+def _record_added(context: Context, argv: list[bytes], reply: Reply) -> None:
+    """Record a call without the items from the first error on, since a Redis replica may stop at an error."""
+    items = argv[2:] if argv[0].lower() == b"bf.madd" else _inserted(argv)[1]
+    accepted = len(reply) - isinstance(reply[-1], CommandError)
+    record_module_call(context, argv[: len(argv) - len(items) + accepted], reply)
+
+
 def _found_or_created(context: Context, key: bytes) -> BloomFilter:
     bloom = context.collection(key, BloomFilter)
     return store(context, key, _Settings().create()) if bloom is None else bloom
@@ -141,7 +149,7 @@ def add(context: Context, argv: list[bytes]) -> Reply:
 
 @_group.write(
     "BF.MADD", -3, summary="Add items to a Bloom filter", complexity=_PER_ITEM, syntax="key item...",
-    page_growth=_SETS_BITS,
+    effect=_record_added, page_growth=_SETS_BITS,
 )  # fmt: skip
 def add_many(context: Context, argv: list[bytes]) -> Reply:
     return _add_all(context, argv[1], _found_or_created(context, argv[1]), argv[2:])
@@ -182,7 +190,7 @@ def _inserted_bytes(argv: list[bytes]) -> int:
 
 @_group.write(
     "BF.INSERT", -4, summary="Add items to a Bloom filter, which is created with the given settings if it is missing",
-    complexity=_PER_ITEM, growth=access.creates(_inserted_bytes), page_growth=_SETS_BITS,
+    complexity=_PER_ITEM, effect=_record_added, growth=access.creates(_inserted_bytes), page_growth=_SETS_BITS,
     syntax="key [CAPACITY capacity:integer] [ERROR error:double] [EXPANSION expansion:integer] [NOCREATE] [NONSCALING] "
     "ITEMS item...",
 )  # fmt: skip

@@ -7,6 +7,7 @@ from operator import attrgetter
 from redraft.commands import parse
 from redraft.commands.command import Reply
 from redraft.commands.context import Context
+from redraft.commands.shared_effects import record_module_call
 from redraft.common.integers import parse_int64
 from redraft.datatypes.probabilistic.commands import access
 from redraft.datatypes.probabilistic.commands.access import required, store, wrong_arity
@@ -73,10 +74,16 @@ def add(context: Context, argv: list[bytes]) -> Reply:
     return _count(context, argv[1], required(context, argv[1], TopK, _MISSING), argv[2:], [1] * (len(argv) - 2))
 
 
+def _record_counted(context: Context, argv: list[bytes], reply: Reply) -> None:
+    """Record a call without the items that were refused, since a Redis replica may stop at an error."""
+    refused = sum([isinstance(each, CommandError) for each in reply])
+    record_module_call(context, argv[: len(argv) - 2 * refused], reply)
+
+
 @_group.write(
     "TOPK.INCRBY", -4, summary="Count items several times in a top-k sketch, and get those that they expel",
     complexity=_PER_ITEM, syntax="key {item increment}...", access="RW access update",
-    page_growth=_CHANGES_BUCKETS,
+    effect=_record_counted, page_growth=_CHANGES_BUCKETS,
 )  # fmt: skip
 def increment(context: Context, argv: list[bytes]) -> Reply:
     """As in Redis, the items before an invalid increment are counted. Its error is the reply for each of the others."""

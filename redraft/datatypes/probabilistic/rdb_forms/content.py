@@ -37,6 +37,9 @@ class ValueContent(ModuleContent):
     def __hash__(self) -> int:
         return hash(self.encode())
 
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({sha256(self.encode()).hexdigest()})"
+
     @staticmethod
     @abstractmethod
     def decode_items(items: ItemReader) -> Composite[Any]:
@@ -59,7 +62,7 @@ class ValueContent(ModuleContent):
         return b"".join([prefix, *self.encode_items(), module_items.END])
 
     def canonical(self) -> object:
-        return sha256(self.encode()).digest()
+        return repr(self)
 
     def display(self) -> bytes:
         return repr(self.value.header).removeprefix("Header").strip("()").encode()
