@@ -30,6 +30,7 @@ from redraft.rdb.expansion import expanded_bytes
 from redraft.rdb.skipping import without_key_metadata
 from redraft.resp.budget import TOO_LARGE
 from redraft.resp.reply import OK
+from redraft.values.composite import Composite
 from redraft.values.paged.string import AnyString
 
 WRONG_SEAL = "ERR DUMP payload version or checksum are wrong"
@@ -52,6 +53,8 @@ def dump(context: Context, argv: list[bytes]) -> Any:
     if value is None:
         return None
     size = len(value) if isinstance(value, AnyString) else plain_bytes(value) // COLLECTION_OVERHEAD
+    if isinstance(value, Composite):
+        size = max(size, value.min_dump_bytes())
     if context.replies.exceeds_limit(size):
         raise CommandError(TOO_LARGE)
     content = content_of(value, context.now_ms)

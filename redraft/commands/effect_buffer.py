@@ -20,8 +20,9 @@ from redraft.keyspace.replication import Needs
 from redraft.values import codec
 
 Call = Sequence[bytes]
-TRANSLATION, FIELD_TTLS, FULL_COPY = map(int, (Needs.TRANSLATION, Needs.FIELD_TTLS, Needs.FULL_COPY))
-MODULES = int(Needs.MODULES)
+TRANSLATION, FIELD_TTLS, FULL_COPY, MODULES = map(
+    int, (Needs.TRANSLATION, Needs.FIELD_TTLS, Needs.FULL_COPY, Needs.MODULES)
+)
 """As integers, since an operation on flags costs several calls."""
 _NO_DATABASE = -1
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from contextlib import suppress
 
 from redraft.rdb import extent, writer
 from redraft.rdb.errors import PayloadError
@@ -80,17 +81,16 @@ class ItemReader:
 
 def total_over_strings(body: bytes, at: int, measure: Callable[[bytes, int], int]) -> int:
     """The sum of `measure(body, position)` over the strings among the items from a position on, without decoding them.
-    May raise IndexError or PayloadError."""
+    Malformed items count as far as they can be read."""
     total = 0
-    while (opcode := body[at]) != _END:
-        at += 1
-        if opcode == _STRING:
-            total += measure(body, at)
-            at = extent.string(body, at)
-        elif opcode in (_SIGNED, _UNSIGNED):
-            at = extent.length(body, at)[1]
-        elif opcode in (_FLOAT, _DOUBLE):
-            at += _FLOAT_FORMAT.size if opcode == _FLOAT else _DOUBLE_FORMAT.size
-        else:
-            raise PayloadError(f"unknown item type {opcode} in a value")
+    with suppress(IndexError, PayloadError):
+        while (opcode := body[at]) in (_SIGNED, _UNSIGNED, _FLOAT, _DOUBLE, _STRING):
+            at += 1
+            if opcode == _STRING:
+                total += measure(body, at)
+                at = extent.string(body, at)
+            elif opcode in (_SIGNED, _UNSIGNED):
+                at = extent.length(body, at)[1]
+            else:
+                at += _FLOAT_FORMAT.size if opcode == _FLOAT else _DOUBLE_FORMAT.size
     return total

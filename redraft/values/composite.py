@@ -153,6 +153,10 @@ class Composite(Generic[Header]):
         """The memory of what the header refers to. Override this if that can be more than a few numbers."""
         return 0
 
+    def min_dump_bytes(self) -> int:
+        """At most the size of a DUMP payload. Override this if that can exceed a quarter of the value's memory."""
+        return 0
+
     # The `Value` protocol.
 
     def copy(self) -> Self:

@@ -91,6 +91,22 @@ class BloomFilter(Composite[Header]):
         """The size of all bit arrays."""
         return sum([layer.size_bytes for layer in self.header.layers])
 
+    @property
+    def blocks_per_item(self) -> int:
+        """The number of blocks that adding an item may change."""
+        return self.header.layers[-1].hash_count
+
+    def min_dump_bytes(self) -> int:
+        return self.size_bytes
+
+    def growth_bytes(self, count: int) -> int:
+        """About the size of the layers that some more items may need."""
+        header, last = self.header, self.header.layers[-1]
+        excess = header.count + count - last.first_count - last.capacity
+        if excess <= 0 or header.flags & NON_SCALING:
+            return 0
+        return last.size_bytes * header.expansion * -(-excess // last.capacity)
+
     def counts(self) -> list[int]:
         """The number of items in each layer."""
         layers = self.header.layers

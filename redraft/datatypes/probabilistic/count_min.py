@@ -19,7 +19,7 @@ from redraft.values.composite import Composite
 COUNTER = Struct("<I")
 MAX_COUNT = MASK_32
 """A counter stays at this value once it has reached it."""
-MAX_DEPTH = 10_000
+MAX_DEPTH = 1000
 """Every call visits each row. 20 rows already make a wrong estimate as rare as one in a million."""
 
 
@@ -43,6 +43,9 @@ class CountMinSketch(Composite[Header]):
     def size_bytes(self) -> int:
         """The size of the counters."""
         return self.header.width * self.header.depth * COUNTER.size
+
+    def min_dump_bytes(self) -> int:
+        return self.size_bytes
 
     def _addresses(self, item: bytes) -> list[int]:
         width, hashes = self.header.width, row_seeds(self.header.depth).hash_32(item)

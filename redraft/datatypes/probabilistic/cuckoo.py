@@ -84,6 +84,18 @@ class CuckooFilter(Composite[Header]):
         """The size of all tables."""
         return sum(map(self.layer_bytes, self.header.layers))
 
+    @property
+    def blocks_per_item(self) -> int:
+        """About the number of blocks that adding an item may change."""
+        return 1 + self.header.max_iterations // 4
+
+    def min_dump_bytes(self) -> int:
+        return self.size_bytes
+
+    def growth_bytes(self, count: int) -> int:
+        """About the size of the layers that some more items may need. Even a few copies of one item can need one."""
+        return self.layer_bytes(self.header.layers[-1]) * self.header.expansion
+
     def append_layer(self, bucket_count: int, *, is_allocated: bool = True) -> None:
         """Add an empty layer."""
         size = bucket_count * self.header.bucket_size

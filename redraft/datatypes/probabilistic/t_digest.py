@@ -25,6 +25,8 @@ from redraft.values.composite import Composite, Items
 CENTROID = Struct("<dd")
 MAX_COMPRESSION = 100_000
 """A merge takes time in proportion to this, and cannot pause."""
+MAX_BUFFERED = 8192
+"""Every read merges a copy of the buffer. Only a compression above 1,000 lets it reach this."""
 MAX_WEIGHT = 1 << 53
 """The total weight is exact in a double up to this."""
 
@@ -90,7 +92,7 @@ class TDigest(Composite[Header]):
         header, pending = self.header, list[bytes]()
         capacity = header.capacity
         for mean, weight in centroids:
-            if header.merged_count + header.buffered_count >= capacity - 1:
+            if header.merged_count + header.buffered_count >= capacity - 1 or header.buffered_count >= MAX_BUFFERED:
                 _extend(self.sequences[1], b"".join(pending))
                 pending.clear()
                 self.merge_buffer()

@@ -10,6 +10,7 @@ the same result.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 from struct import Struct
@@ -17,7 +18,6 @@ from typing import ClassVar, NamedTuple
 
 import msgspec
 
-from redraft.common import portable_math
 from redraft.datatypes.probabilistic import blocks
 from redraft.datatypes.probabilistic.blocks import BLOCK_BITS, BLOCK_BYTES, OFFSET_MASK
 from redraft.datatypes.probabilistic.hashing import MASK_32, MASK_64, row_seeds
@@ -30,8 +30,10 @@ FINGERPRINT_SEED = 1919
 MAX_K = 1_000_000
 VACANT, OCCUPIED = b"", b"+"
 """The name of a vacant entry of the heap, and what precedes the item in that of any other."""
-DRAWS_PER_SKIP = 32
-"""Computing how many trials fail takes about as long as making this many."""
+SINGLE_TRIALS = 32
+"""Up to this many trials to lower a count are made one by one."""
+RUN_TOLERANCE = 0.05
+"""The chance of success changes by about this fraction during a run of successes."""
 
 
 class Header(msgspec.Struct, array_like=True):
@@ -74,6 +76,9 @@ class TopK(Composite[Header]):
         blocks.append_zeros(heap, header.k * BUCKET.size)
         names.extend([VACANT] * header.k)
         return sketch
+
+    def min_dump_bytes(self) -> int:
+        return self.header.width * self.header.depth * BUCKET.size
 
     # The buckets.
 
@@ -170,20 +175,21 @@ class TopK(Composite[Header]):
 
 
 def _decayed(count: int, trials: int, decay: float, draw: Callable[[], float]) -> tuple[int, int]:
-    """Try to lower a count a number of times, or until it is 0. Returns it and the number of unused trials."""
-    while count and trials:
-        chance = _power(decay, count)
-        if trials > DRAWS_PER_SKIP and chance * DRAWS_PER_SKIP < 1:
-            if 1 - chance == 1:
-                break
-            failures = int(portable_math.log(draw()) / portable_math.log(1 - chance))
-            if failures >= trials:
-                break
-            trials -= failures + 1
-            count -= 1
-        else:
+    """Try to lower a count a number of times, or until it is 0. Returns it and the number of unused trials.
+
+    Many trials are not made one by one. Each run of successes then takes the average number of them.
+    """
+    max_run = count if decay == 1 else max(1, int(RUN_TOLERANCE / (1 - decay)))
+    while count and trials and (chance := _power(decay, count)):
+        run = min(count, max_run)
+        if trials <= SINGLE_TRIALS:
             trials -= 1
             count -= draw() <= chance
+        elif run <= trials * chance:
+            trials -= min(trials, math.ceil(run / chance))
+            count -= run
+        else:
+            return count - int(trials * chance + 1 - draw()), 0
     return count, trials
 
 

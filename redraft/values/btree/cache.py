@@ -88,8 +88,8 @@ class PageCache:
     # Packing.
 
     def add_live(self, page: Page, kind: Kind[Any]) -> None:
-        """Count a new live leaf, and pack older ones to make room. A leaf that consists of one long string is never
-        packed, since that would save no memory and make the next write copy it."""
+        """Count a new live leaf, and pack older ones to make room. A leaf that begins with just one long string is
+        not queued for packing, since that would save little memory and make the next write copy it."""
         self.charge(page, PAGE_OVERHEAD_BYTES + kind.live_bytes(page))
         if page.count > 1 or 2 * page.size_bytes <= self.page_bytes or type(kind) is not Strings:
             while self.live_bytes > self.max_live_bytes:

@@ -40,8 +40,8 @@ def drained_one_by_one(source, targets, bucket_size):
                 break
 
 
-@pytest.mark.parametrize(("bucket_size", "expansion"), [(1, 1), (2, 1), (3, 2), (8, 4)])
-def test_a_compaction_in_rounds_equals_one_in_order(monkeypatch, bucket_size, expansion):
+@pytest.mark.parametrize(("bucket_size", "expansion"), [(1, 1), (2, 1), (3, 2), (8, 4), (255, 1)])
+def test_a_compaction_in_batches_equals_one_slot_by_slot(monkeypatch, bucket_size, expansion):
     monkeypatch.setattr(cuckoo_compaction, "BATCH_SLOTS", 1000)
     shell, random = BareShell(), Random(bucket_size)
     shell.run(f"CF.RESERVE k {128 * bucket_size} BUCKETSIZE {bucket_size} EXPANSION {expansion}")
@@ -70,15 +70,27 @@ def test_top_k_finds_the_frequent_items_of_a_skewed_stream():
     assert all(0.9 * true[item] <= count <= true[item] for item, count in zip(listed[::2], listed[1::2], strict=True))
 
 
-def test_skipping_failed_trials_lowers_a_count_as_far_as_making_them(monkeypatch):
-    def mean_count():
+@pytest.mark.parametrize(
+    ("count", "trials", "decay"), [(60, 2000, 0.9), (90, 500, 0.9), (900, 1000, 0.999), (5, 99, 0.9)]
+)
+def test_runs_of_trials_lower_a_count_as_far_as_single_ones(monkeypatch, count, trials, decay):
+    def means():
         draw = Random(1).random
-        return sum(top_k._decayed(60, 2000, 0.9, draw)[0] for _ in range(150)) / 150
+        results = [top_k._decayed(count, trials, decay, draw) for _ in range(100)]
+        return sum(left - unused * (not left) for left, unused in results) / 100
 
-    skipping = mean_count()
-    monkeypatch.setattr(top_k, "DRAWS_PER_SKIP", 10**9)
-    assert 50 < skipping < 58
-    assert skipping == pytest.approx(mean_count(), abs=1)
+    in_runs = means()
+    monkeypatch.setattr(top_k, "SINGLE_TRIALS", 10**9)
+    assert in_runs == pytest.approx(means(), rel=0.05)
+
+
+@pytest.mark.parametrize("decay", [0.5, 0.9, 0.999, 0.99999, 1])
+@pytest.mark.parametrize("count", [100, 10_000, 100_000])
+def test_the_largest_increment_takes_few_steps(monkeypatch, decay, count):
+    steps = []
+    monkeypatch.setattr(top_k, "_power", lambda base, exponent: steps.append(1) or base**exponent)
+    top_k._decayed(count, 100_000, decay, Random(1).random)
+    assert len(steps) < 400
 
 
 def test_merged_digests_estimate_the_tails_best():

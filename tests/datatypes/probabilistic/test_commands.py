@@ -12,9 +12,11 @@ from oracle import probabilistic_commands
 from oracle.drawing import draw
 from oracle.routes import DIRECT_ROUTES, LAYOUTS, SCRIPT_ROUTES, cluster, lines, observe_fleet
 from redraft.datatypes.probabilistic import blocks
+from redraft.errors import UncatchableError
 from redraft.levels import MODULE_TYPES
 from redraft.rdb import payload
 from redraft.resp.reply import OK
+from support.pages import PagedShell
 from support.processes import ReplyError
 from support.shell import Shell
 from support.world import World
@@ -131,6 +133,37 @@ def test_a_filter_that_exceeds_maxmemory_is_refused():
     assert client("BF.RESERVE k 0.01 200000000").args[0].startswith("OOM")
     assert client("BF.RESERVE k 0.01 2000000") == b"OK"
     assert client("MEMORY USAGE k") == pytest.approx(client("BF.INFO k SIZE")[0], rel=0.1)
+
+
+def test_a_deletion_ahead_does_not_hide_the_size_of_a_filter():
+    client = World(maxmemory=8 << 20).connect()
+    client("SET k x")
+    assert client.pipeline("DEL k", "BF.RESERVE k 0.01 90000000")[1].args[0].startswith("OOM")
+
+
+def test_items_that_would_allocate_a_large_layer_are_refused():
+    client = World(maxmemory=8 << 20).connect()
+    client("BF.RESERVE k 0.01 2000 EXPANSION 32768")
+    client("BF.MADD", "k", *range(1500))
+    assert client("BF.MADD", "k", *range(1500, 9000)).args[0].startswith("OOM")
+
+
+def test_a_compaction_leaves_the_unused_blocks_unallocated():
+    shell = Shell()
+    shell.run("CF.RESERVE k 256 EXPANSION 32768")
+    shell.run("CF.INSERT k ITEMS x x x x x x x")
+    assert shell.run("CF.DEL k x") is True
+    value = shell.context.get(b"k")
+    assert value.memory_bytes() < value.size_bytes / 100
+
+
+def test_an_unreadable_page_fails_a_whole_call():
+    shell = PagedShell(page_bytes=8192, paged_value_bytes=20_000)
+    shell.run("BF.RESERVE k 0.01 100000")
+    shell.restart()
+    shell.stored(b"k").sequences[0].store.on_unreadable = lambda *_: UncatchableError("ERR unreadable")
+    shell.image.records.clear()
+    assert shell.run("BF.MADD k a b") == "ERR unreadable"
 
 
 def test_a_payload_waits_for_the_feature_level():

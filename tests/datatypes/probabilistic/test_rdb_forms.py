@@ -12,7 +12,8 @@ from oracle import probabilistic_commands
 from oracle.drawing import draw
 from redraft.commands.dump_contents import content_of
 from redraft.datatypes.probabilistic import blocks
-from redraft.rdb import payload, writer
+from redraft.rdb import module_values, payload, writer
+from redraft.rdb.expansion import expanded_bytes
 from redraft.resp.reply import OK
 from support.pages import BareShell
 from support.tries import tries
@@ -99,6 +100,12 @@ def test_a_damaged_header_chunk_is_refused_or_usable(key, prefix):
         else:
             assert shell("EXISTS", key) == 0
     assert 0 < accepted < tries(400)
+
+
+@pytest.mark.parametrize("end", [b"\0", b"\x09", b""])
+def test_a_compressed_string_counts_even_if_the_rest_is_malformed(end):
+    compressed = b"\x05\xc3" + writer.length(100) + writer.length(5000) + bytes(100)
+    assert expanded_bytes(module_values.prefix("CMSk-TYPE", 0) + b"\x02\x01" + compressed + end) == 5000
 
 
 @pytest.mark.parametrize("key", SAMPLES)

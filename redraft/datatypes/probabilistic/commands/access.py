@@ -9,11 +9,14 @@ from typing import Any, TypeVar
 from redraft.commands import errors
 from redraft.commands.command import Basis, Growth, Handler, PageGrowth, RefusedWriteError
 from redraft.commands.context import Context
+from redraft.commands.growth import source_bytes
 from redraft.commands.key_finders import NumkeysFinder
 from redraft.commands.page_growth import changed_bytes
 from redraft.commands.shared_effects import record_module_call
 from redraft.commands.table import command
 from redraft.datatypes.probabilistic import blocks
+from redraft.datatypes.probabilistic.bloom import BloomFilter
+from redraft.datatypes.probabilistic.cuckoo import CuckooFilter
 from redraft.errors import CommandError
 from redraft.levels import MODULE_TYPES
 from redraft.resp.reply import Map, Status
@@ -93,17 +96,33 @@ def limited(size_bytes: int, error: str) -> int:
 
 
 def creates(size_of: Callable[[list[bytes]], int], applies: Callable[[list[bytes]], bool] | None = None) -> Growth:
-    """The growth of a write that creates a value of a size that follows from its arguments, unless the key exists.
-    If `size_of` raises CommandError, the call fails without being logged."""
+    """The growth of a write that creates a value of a size that follows from its arguments. If `size_of` raises
+    CommandError, the call is logged only if it succeeds. An existing value counts only with its size, because an
+    unapplied write may delete it."""
 
     def estimate(context: Context, argv: list[bytes]) -> int:
         try:
             size_bytes = size_of(argv)
         except CommandError as error:
             raise RefusedWriteError(error.text) from None
-        return 0 if context.exists(argv[1]) else size_bytes
+        return max(0, size_bytes - source_bytes(context, argv[1]))
 
     return Growth(Basis.TARGET, estimate, applies)
+
+
+def adds_items(cls: type[BloomFilter | CuckooFilter], creation: Growth | None = None) -> Growth:
+    """The growth of a write that adds many items to a filter, which it may also create. A call with one item needs no
+    estimate, since it allocates only a few blocks."""
+
+    def estimate(context: Context, argv: list[bytes]) -> int:
+        created_bytes = 0 if creation is None else creation.estimate(context, argv)
+        if (value := context.collection(argv[1], cls)) is None:
+            return created_bytes
+        count = len(argv) - 2
+        unallocated_bytes = max(0, value.size_bytes - value.memory_bytes()) + value.growth_bytes(count)
+        return created_bytes + min(unallocated_bytes, count * value.blocks_per_item * blocks.BLOCK_BYTES)
+
+    return Growth(Basis.TARGET, estimate)
 
 
 def changes_blocks(blocks_per_item: Callable[[Any], int], cls: type[V]) -> PageGrowth:

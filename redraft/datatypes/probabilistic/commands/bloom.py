@@ -25,7 +25,7 @@ from redraft.datatypes.probabilistic.commands import access
 from redraft.datatypes.probabilistic.commands.access import EXISTS, NOT_FOUND, required, store, wrong_arity
 from redraft.datatypes.probabilistic.rdb_forms.bloom import BloomContent, read_header_chunk
 from redraft.datatypes.probabilistic.rdb_forms.chunks import HEADER_CURSOR
-from redraft.errors import CommandError
+from redraft.errors import CommandError, UncatchableError
 from redraft.rdb.errors import PayloadError
 from redraft.resp.reply import OK, ByProtocol
 
@@ -37,7 +37,7 @@ _BAD_DATA = "ERR received bad data"
 _PER_ITEM = "O(k) for each item, where k is the number of hash functions in all sub-filters."
 
 _group = access.Group("bf", "bloom")
-_SETS_BITS = access.changes_blocks(lambda bloom: bloom.header.layers[-1].hash_count, BloomFilter)
+_SETS_BITS = access.changes_blocks(lambda bloom: bloom.blocks_per_item, BloomFilter)
 
 
 @dataclass
@@ -122,6 +122,8 @@ def _add_all(context: Context, key: bytes, bloom: BloomFilter, items: list[bytes
     try:
         for item in items:
             replies.append(_add(context, key, bloom, item))
+    except UncatchableError:
+        raise
     except CommandError as error:
         replies.append(error)
     return replies
@@ -149,7 +151,7 @@ def add(context: Context, argv: list[bytes]) -> Reply:
 
 @_group.write(
     "BF.MADD", -3, summary="Add items to a Bloom filter", complexity=_PER_ITEM, syntax="key item...",
-    effect=_record_added, page_growth=_SETS_BITS,
+    effect=_record_added, growth=access.adds_items(BloomFilter), page_growth=_SETS_BITS,
 )  # fmt: skip
 def add_many(context: Context, argv: list[bytes]) -> Reply:
     return _add_all(context, argv[1], _found_or_created(context, argv[1]), argv[2:])
@@ -190,7 +192,8 @@ def _inserted_bytes(argv: list[bytes]) -> int:
 
 @_group.write(
     "BF.INSERT", -4, summary="Add items to a Bloom filter, which is created with the given settings if it is missing",
-    complexity=_PER_ITEM, effect=_record_added, growth=access.creates(_inserted_bytes), page_growth=_SETS_BITS,
+    complexity=_PER_ITEM, effect=_record_added, page_growth=_SETS_BITS,
+    growth=access.adds_items(BloomFilter, access.creates(_inserted_bytes)),
     syntax="key [CAPACITY capacity:integer] [ERROR error:double] [EXPANSION expansion:integer] [NOCREATE] [NONSCALING] "
     "ITEMS item...",
 )  # fmt: skip

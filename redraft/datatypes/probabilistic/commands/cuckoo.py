@@ -30,7 +30,7 @@ _PER_ITEM = "O(k) for each item, where k is the number of sub-filters."
 _PER_ADDITION = "O(k + i) for each item, where k is the number of sub-filters and i is MAXITERATIONS."
 
 _group = access.Group("cf", "cuckoo")
-_MOVES_FINGERPRINTS = access.changes_blocks(lambda cuckoo: 1 + cuckoo.header.max_iterations // 4, CuckooFilter)
+_MOVES_FINGERPRINTS = access.changes_blocks(lambda cuckoo: cuckoo.blocks_per_item, CuckooFilter)
 
 
 class _Plan(NamedTuple):
@@ -165,7 +165,7 @@ def _inserted_bytes(argv: list[bytes]) -> int:
 
 _INSERTS = {
     "syntax": "key [CAPACITY capacity:integer] [NOCREATE] ITEMS item...", "complexity": _PER_ADDITION,
-    "growth": access.creates(_inserted_bytes), "page_growth": _MOVES_FINGERPRINTS,
+    "growth": access.adds_items(CuckooFilter, access.creates(_inserted_bytes)), "page_growth": _MOVES_FINGERPRINTS,
 }  # fmt: skip
 
 
