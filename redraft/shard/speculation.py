@@ -37,7 +37,7 @@ from random import Random
 from typing import Any, Protocol
 
 from redraft.commands import errors, parse
-from redraft.commands.command import Command, Reply
+from redraft.commands.command import Command, RefusedWriteError, Reply
 from redraft.commands.context import Context
 from redraft.commands.replication import is_fenced
 from redraft.commands.script_state import find_receipt
@@ -348,7 +348,13 @@ class Speculator:
             self._charge_growth(command, argvs[0], database)
         except CommandError as error:
             return self._refuse(batch, item, error)
-        if item < batch.speculative[-1].item:  # otherwise nothing needs its result before the commit
+        if self._is_invalid(command, argvs[0], database):
+            replies = self._executor.write(None, command, argvs, database)
+            if isinstance(replies[0], CommandError):
+                command.statistics.calls += 1
+                command.statistics.failed_calls += 1
+                return self._refuse(batch, item, replies[0])
+        elif item < batch.speculative[-1].item:  # otherwise nothing needs its result before the commit
             self._executor.write(None, command, argvs, database)
         return [Part([Effect(command, argvs[0], database)], is_run=True)]
 
@@ -379,6 +385,16 @@ class Speculator:
         if database < self.keyspace.limit:  # otherwise the write will fail
             self._context.select(database)
             self._meter.charge_growth(self._context, command, argv)
+
+    def _is_invalid(self, command: Command, argv: list[bytes], database: int) -> bool:
+        """Whether a write's estimate raises RefusedWriteError."""
+        if command.growth is not None and database < self.keyspace.limit:
+            self._context.select(database)
+            try:
+                command.growth.stored_bytes(self._context, argv)
+            except RefusedWriteError:
+                return True
+        return False
 
     def _refuse(self, batch: Batch, item: int, error: CommandError) -> list[Part]:
         self._apply_executor.errors.count(error.text)
