@@ -62,6 +62,7 @@ arguments, and `context.Context` is what a handler can do. Some types have helpe
   locks, tracking and prefetch rely on it, and the simulator checks it.
 * A command whose keys are in several shards runs on copies of their values. `sharding/transactions/multikey/` has
   cheaper strategies for some commands.
+* A read that scans a whole large value can run in time slices, on a snapshot (`unfinished.py`).
 * An `admin` command is refused to anonymous clients at an isolated node (docs/users.md), unless it has the trait
   `while_unconfirmed` or `shows_credentials`.
 * A command that inspects or controls the server must cover all processes at a shared port. Declare one node's share as

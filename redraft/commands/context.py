@@ -59,6 +59,7 @@ class Context:
         "apply_effects",
         "call",
         "clock_ms",
+        "continues_in",
         "database",
         "db",
         "effects",
@@ -101,6 +102,8 @@ class Context:
         self._random: Random | None = None
         self.in_transaction = False
         """Whether blocking is disallowed. A blocking command then replies as if it had timed out."""
+        self.continues_in = 0
+        """The client's protocol if the running read may return `Unfinished` (`commands.unfinished`), otherwise 0."""
         self.waiter_token: int | None = None
         """The token of the next command, if it blocks."""
         self.waiter_began_ms = 0

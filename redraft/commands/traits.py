@@ -109,7 +109,8 @@ TRAITS = {
     WALKS_KEYS: "A read that iterates over the keyspace, skipping expired keys.",
     WALKS_VALUES: (
         "A write that builds its result from whole values, as SUNIONSTORE does, so earlier calls do not predict its "
-        "duration. It must declare `growth`. A write that scans one value in place, as LREM does, is not meant."
+        "duration. It must declare `growth`. A write that scans one value in place, as LREM does, is not meant. "
+        "Or a read that may take as long, and can continue in time slices (`commands.unfinished`)."
     ),
     PUBLISHES: "Publishes to the channel in its first argument.",
     URGENT: "An internal command that clients are waiting on. It is proposed without a batching delay.",

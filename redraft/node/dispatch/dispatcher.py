@@ -29,7 +29,8 @@ from operator import itemgetter
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
-from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SELECTS, STATELESS
+from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SELECTS, STATELESS, WALKS_VALUES
+from redraft.commands.unfinished import Unfinished
 from redraft.error_codes import NO_LEADER
 from redraft.errors import CommandError
 from redraft.node.admission.access_control import AccessDeniedError
@@ -536,7 +537,25 @@ class Dispatcher:
         return True
 
     def _read(self, session: Session, command: Command, argv: list[bytes]) -> None:
-        if replies := self._access.read([(session, 1)], command, [argv], session.database, session):
+        if WALKS_VALUES in command.traits:
+            self._read_in_slices(session, command, argv)
+        elif replies := self._access.read([(session, 1)], command, [argv], session.database, session):
+            session.reply(replies[0])
+
+    def _read_in_slices(self, session: Session, command: Command, argv: list[bytes]) -> None:
+        """Execute a read that may return `Unfinished`, which blocks its session until the reply is complete."""
+        context = self._shard.executor.read_context
+        context.continues_in = session.protocol
+        try:
+            replies = self._access.read([(session, 1)], command, [argv], session.database, session)
+        finally:
+            context.continues_in = 0
+        if replies and isinstance(replies[0], Unfinished):
+            try:
+                replies = [self._node.clients.incremental.answer(session, replies[0].steps, whole=False)]
+            except Exception as error:  # noqa: BLE001 - `failed` logs or raises it
+                replies = [self._shard.executor.failed(command, argv, error)]
+        if replies:
             session.reply(replies[0])
 
     # Mixed calls. The caller must hold a read permit.

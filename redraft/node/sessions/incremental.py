@@ -5,7 +5,8 @@ as a generator that yields often and returns the reply (`Steps`), and runs as a 
 first time slice and are answered immediately. Otherwise the session blocks, and each tick runs one slice. Listing 9,000
 clients takes the caller 200 ms, but delays other clients by only 2 ms at a time.
 
-Data commands and transactions are atomic, and never run incrementally.
+Data commands and transactions are atomic. Only a read that has taken a snapshot continues here
+(`commands.unfinished`).
 
 Invariant (`check`): a session with an unfinished command is blocked.
 """

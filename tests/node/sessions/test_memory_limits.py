@@ -46,7 +46,9 @@ def allocating_less_than(size: int) -> Iterator[None]:
 
 
 def test_every_write_that_walks_values_has_an_estimate() -> None:
-    assert [each.name for each in TABLE if WALKS_VALUES in each.traits and each.growth is None] == []
+    assert [
+        each.name for each in TABLE if {WALKS_VALUES, "write"} <= each.traits | each.flags and not each.growth
+    ] == []
 
 
 @pytest.mark.slow(quick_cases=1)
