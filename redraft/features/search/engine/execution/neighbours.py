@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import numpy
 
+from redraft.common.nearest import Cutoff, ordered_sums
 from redraft.features.search.engine.index.columns import NOTHING, STEP_BYTES, Array, Column
 from redraft.features.search.engine.index.quantization import MAX_NORM, MIN_NORM, Estimator
 from redraft.features.search.engine.index.segments import MAX_DOCUMENTS
@@ -88,21 +89,16 @@ class Distances:
 
     def _exact(self, vectors: Array) -> Array:
         if self.options.metric == "L2":
-            return _sums(numpy.square(vectors - self._exact_query))
-        dots = _sums(vectors * self._exact_query)
+            return ordered_sums(numpy.square(vectors - self._exact_query))
+        dots = ordered_sums(vectors * self._exact_query)
         if self.options.metric == "IP":
             return 1 - dots
         distances = 1 - dots / (_norms(vectors) * self.norm)
         return numpy.where(numpy.isfinite(distances), numpy.where(distances < 1e-15, 0, distances), 1)
 
 
-def _sums(rows: Array) -> Array:
-    """Add each row from left to right. The order of `sum` depends on numpy's version."""
-    return rows.cumsum(axis=1)[:, -1].copy()  # a view would keep all partial sums
-
-
 def _norms(vectors: Array) -> Array:
-    return numpy.sqrt(_sums(numpy.square(vectors)))
+    return numpy.sqrt(ordered_sums(numpy.square(vectors)))
 
 
 class Nearest:
@@ -113,9 +109,7 @@ class Nearest:
         self._distances, self._count, self._estimator = distances, count, None
         if ef is not None and MIN_NORM < distances.norm < MAX_NORM:
             self._estimator = Estimator(distances.options, distances.query, distances.norm, ef)
-        self._highs: Array = numpy.zeros(0)
-        """The lowest upper bounds so far, of distinct documents."""
-        self._limit = numpy.inf
+        self._cutoff = Cutoff(count)
         self._candidates: dict[Column, list[tuple[Array, Array]]] = {}
         """Rows with their lower bounds."""
 
@@ -132,12 +126,12 @@ class Nearest:
             for span in spans(len(column.values), MAX_DOCUMENTS):
                 own = yield from self._estimator.lower_bounds(column.derived, span)
                 numpy.minimum.at(bounds, column.owners(numpy.arange(span.start, span.stop)), own)
-        positions = (mask & (bounds <= self._limit)).nonzero()[0]
+        positions = (mask & (bounds <= self._cutoff.limit)).nonzero()[0]
         if len(positions) > 4 * (best := 4 * self._count):  # these will probably lower the limit
             own = bounds[positions]
             is_best = own <= numpy.partition(own, best)[best]
             yield from self._measure(column, positions[is_best])
-            positions = positions[~is_best & (own <= self._limit)]
+            positions = positions[~is_best & (own <= self._cutoff.limit)]
         yield from self._measure(column, positions)
 
     def _measure(self, column: Column, positions: Array) -> Computation[None]:
@@ -145,18 +139,15 @@ class Nearest:
             low, high = yield from self._distances.bounds(column, rows)
             if not column.is_single:
                 high = numpy.minimum.reduceat(high, numpy.diff(owners, prepend=-1).nonzero()[0])
-            self._highs = numpy.concatenate([self._highs, high[high < self._limit]])
-            if len(self._highs) >= self._count:
-                self._highs = numpy.partition(self._highs, self._count - 1)[: self._count]
-                self._limit = float(self._highs[-1])
-            if len(kept := (low <= self._limit).nonzero()[0]):
+            self._cutoff.add(high)
+            if len(kept := (low <= self._cutoff.limit).nonzero()[0]):
                 self._candidates.setdefault(column, []).append((rows[kept], low[kept]))
-            yield 20 + (len(rows) + len(self._highs)) / 200
+            yield 20 + (len(rows) + len(self._cutoff)) / 200
 
     def results(self, column: Column) -> Computation[tuple[Array, Array]]:
         """The ascending positions and the distances of a segment's nearest documents, and perhaps of a few more. All
         ties are included."""
-        parts = [rows[low <= self._limit] for rows, low in self._candidates.pop(column, ())]
+        parts = [rows[low <= self._cutoff.limit] for rows, low in self._candidates.pop(column, ())]
         if not sum(map(len, parts)):
             return NOTHING, NOTHING
         distances = yield from self._distances.exact(column, rows := numpy.sort(numpy.concatenate(parts)))
