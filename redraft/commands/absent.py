@@ -10,8 +10,7 @@ _NAMES_BY_REASON = {
     "join a Raft cluster instead": "replicaof slaveof",
     "redraft has no array type": "arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen "
     "armget armset arnext arop arring arscan arseek arset",
-    "redraft has no vector set type": "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem "
-    "vsetattr vsim",
+    "redraft's vector sets have no graph; use VSIM with ELE": "vlinks",
     "redraft has no path hash type": "phdel phget phgetall phmget phmset phpathcount phpathdel phpathexists phpathscan "
     "phprefixes phscan phset",
     "the members of a set have no TTLs; those of a hash do": "saddex sexpire sexpireat sexpiretime spersist spexpire "
@@ -52,8 +51,8 @@ _MODULE_TYPES = {
     b"ts": "TSDB-TYPE",
 }  # fmt: skip
 _TYPES_BY_REASON = {
-    REASONS[b"arset"]: "array", REASONS[b"vadd"]: "vectorset", REASONS[b"phset"]: "pathhash", REASONS[b"saddex"]: "set",
-    REASONS[b"bitconvert"]: "bitmap", REASONS[b"zmove"]: "zset",
+    REASONS[b"arset"]: "array", REASONS[b"vlinks"]: "vectorset", REASONS[b"phset"]: "pathhash",
+    REASONS[b"saddex"]: "set", REASONS[b"bitconvert"]: "bitmap", REASONS[b"zmove"]: "zset",
 }  # fmt: skip
 
 CATEGORIES = ("array", "timeseries")

@@ -34,7 +34,6 @@ from redraft.values.composite import Composite
 from redraft.values.paged.string import AnyString
 
 WRONG_SEAL = "ERR DUMP payload version or checksum are wrong"
-_BAD_DATA = "ERR Bad data format"
 _INVALID_TTL = "ERR Invalid TTL value, must be >= 0"
 _INVALID_IDLETIME = "ERR Invalid IDLETIME value, must be >= 0"
 _INVALID_FREQ = "ERR Invalid FREQ value, must be >= 0 and <= 255"
@@ -114,9 +113,9 @@ def restore(context: Context, argv: list[bytes]) -> Any:
     except FooterError:
         raise CommandError(WRONG_SEAL) from None
     except UnsupportedTypeError as error:
-        raise CommandError(f"{_BAD_DATA}: the type {error} is not supported") from None
+        raise CommandError(f"{errors.BAD_DATA}: the type {error} is not supported") from None
     except PayloadError:
-        raise CommandError(_BAD_DATA) from None
+        raise CommandError(errors.BAD_DATA) from None
     if deadline_ms and b"absttl" not in options:
         deadline_ms += context.now_ms
     context.delete(key)

@@ -9,7 +9,7 @@ Offline tools load this module, so it must not import the command table.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -61,6 +61,10 @@ class DataType:
     decompression is the only cost. May raise IndexError or PayloadError, or RefusedWriteError to keep an invalid
     payload out of the log."""
 
+    redis_commands: Callable[[Any, bytes], Iterator[tuple[bytes, ...]]] | None = None
+    """Set if Redis cannot load the encoded values. Takes a content and its key, and yields the commands that create it
+    in Redis, or raises CommandError. `follower_needs` must then include `OWN_FORMAT`."""
+
     follower_needs: int = 0
     """The flags of `keyspace.replication.Needs` that a follower needs to store a value."""
     removal_events: tuple[bytes, ...] = ()
@@ -68,6 +72,8 @@ class DataType:
     preview_command: tuple[bytes, ...]
     """The command by which the web page shows a value: its name, then the arguments that follow the key."""
     import_rules: tuple[ImportRule, ...] = ()
+    live_import_warning: str = ""
+    """Printed if the snapshot of a live import from Redis has such values."""
 
 
 DATA_TYPES: list[DataType] = []

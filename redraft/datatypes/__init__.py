@@ -28,15 +28,15 @@ feature may import it, which `lint-imports` enforces. Loading has two stages:
 
 A Redis replica can store a module's values only if it has the module. `DataType.follower_needs` names the flag of
 `keyspace.replication.Needs` that says so. The flags are part of the wire format, and `features/standby/psync` decides
-which replicas meet them.
+which replicas meet them. If Redis cannot load a type's payloads at all, `DataType.redis_commands` serves an export.
 """
 
 from __future__ import annotations
 
 from redraft.commands.type_registry import DATA_TYPES
-from redraft.datatypes import json, probabilistic
+from redraft.datatypes import json, probabilistic, vectorset
 
-PACKAGES = (json, probabilistic)
+PACKAGES = (json, probabilistic, vectorset)
 """Every package of this directory, in the order in which their commands are declared."""
 
 __all__ = ["DATA_TYPES", "PACKAGES"]

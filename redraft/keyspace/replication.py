@@ -192,6 +192,8 @@ class Needs(enum.IntFlag):
     """A command that only Redis's JSON module has."""
     MODULES = 32
     """The other modules that Redis 8 includes."""
+    OWN_FORMAT = 64
+    """A value whose payload only redraft can load (`DataType.redis_commands`)."""
 
 
 class Effects(msgspec.Struct, array_like=True, gc=False):

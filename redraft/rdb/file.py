@@ -132,7 +132,8 @@ class FileReader(Reader):
     """Reads an RDB file sequentially. `read(count)` must return up to `count` bytes, or none at end of file."""
 
     __slots__ = (
-        "_before", "_crc", "_dialect", "_extents", "_parts_started", "_read", "_templates", "has_checksum", "version",
+        "_before", "_crc", "_dialect", "_extents", "_parts_started", "_read", "_templates", "has_checksum",
+        "record_offset", "version",
     )  # fmt: skip
 
     def __init__(self, read: Callable[[int], bytes]) -> None:
@@ -145,6 +146,8 @@ class FileReader(Reader):
         """The CRC-64 of the bytes that were read and dropped from the buffer."""
         self._parts_started = False
         """Whether the caller has started to consume the current large value."""
+        self.record_offset = 0
+        """Where the latest record begins, with its expiry time. Small keys of Redis's core types do not update it."""
         self.has_checksum = False
         """Whether the file has a checksum; known once its end was read."""
         with_version = self._read_checked(lambda: self.take(HEADER_BYTES))
@@ -198,11 +201,11 @@ class FileReader(Reader):
 
     def records(self) -> Iterator[Record]:
         """Yield all records, then verify the checksum. Raises FileError."""
-        start_offset = self.offset
+        self.record_offset = self.offset
         try:
             while True:
                 yield from self._small_keys()
-                start_offset = self.offset
+                self.record_offset = self.offset
                 kind, deadline_ms = self._kind()
                 if kind == END:
                     self._check_end()
@@ -234,7 +237,7 @@ class FileReader(Reader):
         except FileError:
             raise
         except PayloadError as error:
-            raise FileError(start_offset, str(error)) from error
+            raise FileError(self.record_offset, str(error)) from error
 
     def _small_keys(self) -> Iterator[Key]:
         """Yield consecutive keys that lie entirely in the buffer. This fast path covers most of a file and is four

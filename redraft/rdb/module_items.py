@@ -5,9 +5,11 @@ Each item begins with an opcode for its type, and the opcode 0 ends the value. T
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 
 from redraft.rdb import extent, writer
 from redraft.rdb.errors import PayloadError
@@ -15,6 +17,7 @@ from redraft.rdb.reader import Reader
 
 _END, _SIGNED, _UNSIGNED, _FLOAT, _DOUBLE, _STRING = range(6)
 _MASK_64 = (1 << 64) - 1
+_MAX_SKIPPED = 64
 _FLOAT_FORMAT, _DOUBLE_FORMAT = struct.Struct("<f"), struct.Struct("<d")
 
 END = writer.length(_END)
@@ -45,6 +48,12 @@ def string(data: bytes) -> bytes:
     return writer.length(_STRING) + writer.string(data)
 
 
+@cache
+def _unsigned_run(count: int) -> re.Pattern[bytes]:
+    """Matches `count` unsigned integers, each in one of the length encodings of `rdb.reader`."""
+    return re.compile(rb"(?:\x02(?:[\x00-\x3f]|[\x40-\x7f].|\x80.{4}|\x81.{8})){%d}" % count, re.DOTALL)
+
+
 class ItemReader:
     """Reads the items that follow a module's type id. Each method raises PayloadError if the next has another type."""
 
@@ -60,6 +69,15 @@ class ItemReader:
 
     def unsigned(self) -> int:
         return self._expect(_UNSIGNED).length()
+
+    def skip_unsigned(self, count: int) -> None:
+        """Consume `count` unsigned integers, many times as fast as `unsigned` does."""
+        while count:
+            step = min(count, _MAX_SKIPPED)
+            if not self._reader.skip_match(_unsigned_run(step)):  # the buffer ends, or an item is malformed
+                for _ in range(step):
+                    self.unsigned()
+            count -= step
 
     def signed(self) -> int:
         number = self.unsigned()

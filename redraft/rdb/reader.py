@@ -13,6 +13,8 @@ A plain string is its length and its bytes.
 
 from __future__ import annotations
 
+import re
+
 from redraft.rdb import listpack, lzf
 from redraft.rdb.errors import PayloadError
 
@@ -48,6 +50,12 @@ class Reader:
         if len(taken) != count:
             raise PayloadError("truncated payload")
         return taken
+
+    def skip_match(self, pattern: re.Pattern[bytes]) -> bool:
+        """Consume the buffered bytes that match a pattern. Returns whether there is a match."""
+        if match := pattern.match(self._data, self._at):
+            self._at = match.end()
+        return match is not None
 
     def byte(self) -> int:
         """Read one byte."""

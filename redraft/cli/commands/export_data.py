@@ -27,6 +27,7 @@ from redraft.cli.common.client import (
     pairs,
     tls_of,
 )
+from redraft.cli.common.command_export import COMMAND_TYPES, move_to_commands
 from redraft.cli.common.output_file import output_path, replacing
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.progress import ProgressLine
@@ -117,6 +118,9 @@ def run(words: list[str]) -> int:
             if _have_slots_moved(connector, table, tls):
                 raise UserError(_MOVED, exit_code=EXIT_REFUSED)
             found = RdbSource(part, Selection((), ())).validate(lambda done: line.show(f"verifying {100 * done:.0f} %"))
+            unloadable = [data_type.title for name, data_type in COMMAND_TYPES.items() if name in found.kinds]
+            commands_path = path.with_name(f"{path.name}.resp")
+            moved = move_to_commands(part, rdb_format, commands_path) if unloadable and options.release else 0
     except OSError as error:
         raise UserError(f"{path}: {error.strerror or error}") from error
     finally:
@@ -125,13 +129,21 @@ def run(words: list[str]) -> int:
     omitted, indexes = dict(sorted(found.omitted.items())), _index_commands(connector)
     if isinstance(source_ms, int):
         header |= {"standby": True, "complete-until": maybe_format_complete(source_ms)}
+    if moved:
+        header |= {"commands-file": str(commands_path), "keys-in-commands": moved}
     report.print_report(
         header | {"format": rdb_format.name, "omitted": omitted, "indexes": indexes}, as_json=options.json
     )
     if not options.json:
-        titles = [data_type.title for data_type in DATA_TYPES if data_type.rdb_type.name in found.kinds]
+        loaded = found.kinds.keys() - COMMAND_TYPES.keys()
+        titles = [data_type.title for data_type in DATA_TYPES if data_type.rdb_type.name in loaded]
         module = f", with a {' and a '.join(titles)} module," if titles else ""
-        print(f"{rdb_format.title} or later{module} loads this file; see --for")
+        if unloadable and not moved:
+            print(f"Only redraft loads this file, because it has a {' and a '.join(unloadable)}; for Redis, use --for")
+        else:
+            print(f"{rdb_format.title} or later{module} loads this file; see --for")
+        if moved:
+            print(f"  it lacks {counted(moved, 'key')}; add them to Redis 8 with: redis-cli --pipe < {commands_path}")
         if isinstance(source_ms, int):
             print(f"  {describe_standby(source_ms)}")
         for feature, count in omitted.items():

@@ -32,7 +32,7 @@ from redraft.rdb.contents import (
     has_expired,
 )
 from redraft.rdb.encode import encode
-from redraft.rdb.file import Key, LargeKey
+from redraft.rdb.file import LARGE_BYTES, Key, LargeKey
 from redraft.rdb.formats import VALKEY_9, Feature, reduced
 from redraft.rdb.reader import Reader
 from redraft.rdb.writer import length
@@ -81,6 +81,8 @@ class KeyWriter:
         pipeline = self._target.pipeline_of(key.name)
         if isinstance(key, LargeKey):
             self._put_large(database, key)
+        elif len(parts := _module_parts(key.body)) > 1:
+            self._put_large(database, LargeKey(key.name, key.deadline_ms, types.MODULE_2, iter(parts)))
         elif key.body[0] == types.STRING:
             body = key.body
             data = body[2:] if body[1] < 0x40 else Reader(body[1:]).string()
@@ -135,6 +137,11 @@ class KeyWriter:
         if key.deadline_ms is not None:
             commands.append((b"PEXPIREAT", key.name, b"%d" % key.deadline_ms))
         pipeline.add(database, key.name, *commands)
+
+
+def _module_parts(body: bytes) -> list[Content]:
+    """The parts of a large value of a module's type; none for any other value. Raises PayloadError."""
+    return list(newer.decode_any(body).split()) if len(body) > LARGE_BYTES and body[0] == types.MODULE_2 else []
 
 
 def chunks(

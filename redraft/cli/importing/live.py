@@ -38,6 +38,7 @@ from redraft.cli.importing.target_database import FieldDeadlines, TargetDatabase
 from redraft.cli.importing.target_features import Features, target_features
 from redraft.commands.postponed_deadlines import FAR_MS
 from redraft.common.plural import counted
+from redraft.datatypes import DATA_TYPES
 from redraft.errors import EXIT_REFUSED, UserError
 from redraft.rdb.file import Library
 from redraft.rdb.formats import Feature
@@ -161,12 +162,18 @@ class LiveImport:
         if cuts_over and timed_hashes and not self._selection.drops_field_ttls:
             raise CutOverError(FIELD_TTLS)
 
+    def _warn_of_types(self, found: SourceSummary) -> None:
+        for data_type in DATA_TYPES:
+            if data_type.live_import_warning and found.kinds[data_type.rdb_type.name] and not self._source.is_redraft():
+                self._notify(f"warning: {data_type.live_import_warning}")
+
     def _load(
         self, shards: Shards, existing: str, deadlines: Deadlines, *, cuts_over: bool
     ) -> tuple[SourceSummary, dict[str, Any]]:
         """Import the snapshot, and return its summary and the report so far. Raises UserError."""
         saved = self._receive_snapshot()
         self._check_field_ttls(self._hashes_losing_ttls(saved.found), cuts_over=cuts_over)
+        self._warn_of_types(saved.found)
         loader = Loader(
             self._connector,
             shards,

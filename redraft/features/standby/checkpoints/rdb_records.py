@@ -36,9 +36,21 @@ class Requirements(msgspec.Struct, frozen=True, array_like=True):
     features: frozenset[Feature] = frozenset()
     json: bool = False
     modules: bool = False
+    own_format: bool = False
+
+    @classmethod
+    def of(cls, features: Iterable[Feature], needs: int) -> Requirements:
+        """Those of some features and flags of `Needs`."""
+        flags = Needs.JSON, Needs.MODULES, Needs.OWN_FORMAT
+        return cls(frozenset(features), *[bool(needs & flag.value) for flag in flags])
 
     def __or__(self, other: Requirements) -> Requirements:
-        return Requirements(self.features | other.features, self.json or other.json, self.modules or other.modules)
+        return Requirements(
+            self.features | other.features,
+            self.json or other.json,
+            self.modules or other.modules,
+            self.own_format or other.own_format,
+        )
 
 
 def requirements_of(checkpoints: Iterable[Checkpoint], now_ms: int, *, allows_lost: bool = False) -> Requirements:
@@ -53,7 +65,7 @@ def requirements_of(checkpoints: Iterable[Checkpoint], now_ms: int, *, allows_lo
                     features |= features_in(value, now_ms)
                     tags.add(cast(Value, value).tag)  # differs for a paged value
     needs = reduce(or_, [BY_TAG[tag].follower_needs for tag in tags if tag in BY_TAG], 0)
-    return Requirements(frozenset(features), bool(needs & Needs.JSON), bool(needs & Needs.MODULES))
+    return Requirements.of(features, needs)
 
 
 def chunks(checkpoint: Checkpoint, parts: RdbContents, rdb_format: Format, now_ms: int) -> Generator[bytes, None, None]:

@@ -24,6 +24,10 @@ _LACKS_MODULES = (
     "the data has values of a module's type, such as Bloom filters: delete them, or set repl-modules yes if all "
     "replicas have the modules of Redis 8"
 )
+_LACKS_OWN_FORMAT = (
+    "the data has values that Redis cannot load from a snapshot or payload, such as vector sets: delete them, or copy "
+    "the data with redraft export --for"
+)
 _LACKS_FIELD_TTLS = (
     "the data has hash fields with TTLs: use Redis 8 or Valkey 9, or set repl-format redis-7.4 for that release"
 )
@@ -32,7 +36,7 @@ _LACKS_FIELD_TTLS = (
 def requirements_of(needs: int) -> Requirements:
     """Those of a batch."""
     features = [Feature.FIELD_TTLS] if needs & Needs.FIELD_TTLS.value else []
-    return Requirements(frozenset(features), bool(needs & Needs.JSON.value), bool(needs & Needs.MODULES.value))
+    return Requirements.of(features, needs)
 
 
 @dataclass(slots=True)
@@ -90,6 +94,8 @@ class Handshake:
         """Raise CommandError unless it can hold some data. Newer details of streams are reduced as in an export."""
         if needed.json and self.is_server and not settings.repl_json:
             raise CommandError(f"ERR {_LACKS_JSON}")
+        if needed.own_format and self.is_server:
+            raise CommandError(f"ERR {_LACKS_OWN_FORMAT}")
         if needed.modules and self.is_server and not settings.repl_modules:
             raise CommandError(f"ERR {_LACKS_MODULES}")
         if Feature.FIELD_TTLS in needed.features - self.rdb_format(settings, needed.features).features:
