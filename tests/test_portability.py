@@ -90,6 +90,10 @@ REVIEWED = {
     "The matrix product only preselects, and distances take IEEE operations in a fixed order": {
         "features/search/engine/vectors.py": "numpy", "features/search/engine/execution/neighbours.py": "numpy",
     },
+    "The same for vector sets, whose rows take IEEE operations in a fixed order": {
+        "common/nearest.py": "numpy",
+        **{f"datatypes/vectorset/{each}.py": "numpy" for each in ("exporting", "projection", "rows", "scan")},
+    },
     "Estimates that only preselect, or that serve an approximate search": {
         "features/search/engine/execution/matchers.py": "** math.radians numpy",
         "features/search/engine/index/quantization.py": "** math.log2 numpy",
@@ -291,6 +295,18 @@ def test_vector_distances_are_pinned():
         steps = Distances(options, query).exact(Column(numpy.arange(4), numpy.array(vectors)), numpy.arange(3))
         found.append(dict(enumerate(finish(steps).tolist())))
     assert digest(found) == "8eb19fa9900dec88"
+
+
+def test_the_rows_and_scores_of_vector_sets_are_pinned():
+    shell, random, found = Shell(), Random(1).random, []
+    for kind, dimensions, reduction in product(("Q8", "NOQUANT", "BIN"), (3, 1101), ((), ("REDUCE", 3))):
+        shell("DEL", "k")
+        for name in range(5):
+            shell(
+                "VADD", "k", *reduction, "VALUES", dimensions, *[random() - 0.5 for _ in range(dimensions)], name, kind
+            )
+        found += shell("DUMP", "k"), shell("VEMB", "k", 1), shell("VSIM", "k", "ELE", 0, "WITHSCORES")
+    assert digest(found) == "1114caab84999281"
 
 
 @pytest.mark.slow

@@ -31,7 +31,7 @@ DATA_COMMANDS_BY_RELEASE = {"07d0ed81": 320}
 GROUPS = {
     "bitmap", "cluster", "connection", "generic", "geo", "hash", "hyperloglog", "list", "pubsub", "scripting", "server",
     "sentinel", "set", "sorted-set", "stream", "string", "transactions", "json", "search",
-    "bf", "cf", "cms", "topk", "tdigest",
+    "bf", "cf", "cms", "topk", "tdigest", "vector_set",
 }  # fmt: skip
 
 EVERY = [each for declared in TABLE for each in (declared, *declared.subcommands.values())]

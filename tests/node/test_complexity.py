@@ -17,10 +17,11 @@ import pytest
 
 from redraft.assembly.commands import TABLE
 from redraft.commands.command import Kind
+from redraft.datatypes.vectorset import vector_set
 from support.complexity_rows import LINEAR, LOGARITHMIC, QUADRATIC, WITHOUT_THE_VALUE
 from support.complexity_subjects import SIZES, SUBJECTS, Cost, Row, SingleNode, Subject
 
-WITH_PAGES = "keys", "strings", "lists", "hashes", "sets", "sorted sets", "streams", "sketches"
+WITH_PAGES = "keys", "strings", "lists", "hashes", "sets", "sorted sets", "streams", "sketches", "vector sets"
 SLACK = Cost(lines=700, peak_bytes=12_000, page_reads=4)
 """For deeper trees and splits. A line for each of the groups or a pointer for each of the members exceeds it."""
 PAGE_READ = Cost(lines=200, peak_bytes=4000, page_reads=1)
@@ -48,6 +49,12 @@ def is_within(small: Cost, large: Cost, factor: float) -> bool:
         and large.lines <= factor * small.lines + SLACK.lines + PAGE_READ.lines * more_reads
         and large.peak_bytes <= factor * small.peak_bytes + SLACK.peak_bytes + PAGE_READ.peak_bytes * more_reads
     )
+
+
+@pytest.fixture(autouse=True)
+def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Like pages and stream nodes, the blocks of a vector set must be full at both sizes."""
+    monkeypatch.setattr(vector_set, "BLOCK_BYTES", 512)
 
 
 def maybe_excess(row: Row, subjects: list[Subject]) -> str | None:
@@ -86,6 +93,7 @@ def test_costs_grow_no_faster_than_in_redis(state: str, family: str, tmp_path: P
         for row in rows
         if row.factor < 2 and row.command.kind is Kind.DATA_WRITE and "noscript" not in row.command.flags
         if state in ("plain", "paged") and family != "internal"
+        if (state, family) != ("plain", "vector sets")  # a rollback copies the references of a plain composite value
     ]
     subjects = [SUBJECTS.get(family, SingleNode)(state, size, family, tmp_path / str(size)) for size in SIZES]
     excesses = [maybe_excess(row, subjects) for row in sorted(rows, key=lambda row: row.factor)]

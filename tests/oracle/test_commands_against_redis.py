@@ -18,13 +18,15 @@ ADDITIONS = {each.name.encode() for each in TABLE.with_subcommands() if NOT_IN_R
 OWN = (b"redraft", b"sentinel", b"debug|", b"json.", b"ft.")
 """Prefixes of the names that no oracle lists. Redis has SENTINEL only in Sentinel mode, DEBUG as one command, and JSON
 and search as modules."""
+VECTOR_COMMANDS = {each.name.encode() for each in TABLE if each.group == "vector_set"}
+"""Redis lists them as a module's commands, in upper case and without categories."""
 OTHER_FLAGS = {b"cluster|myshardid", b"cluster|slot-stats", b"waitaof"}
 """Newer commands with the flags and categories of their relatives in 7.0, which existing ACL rules depend on."""
 
 
 def is_own(name: bytes) -> bool:
-    """Whether no oracle lists a command."""
-    return name in ADDITIONS or name in redis_8_10_commands.NAMES or name.startswith(OWN)
+    """Whether no oracle lists a command as one of its core."""
+    return name in ADDITIONS | VECTOR_COMMANDS or name in redis_8_10_commands.NAMES or name.startswith(OWN)
 
 
 def connections(server: Server, redis_server: RedisServer) -> list[TypedConnection]:

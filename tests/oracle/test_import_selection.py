@@ -127,7 +127,7 @@ def test_a_dry_run_reads_a_running_server(source, target, flags):
     status, output = redraft("import", url, *address, "--dry-run", "--json", *flags)
     report = json.loads(output.splitlines()[0])
     obstacles = {each["subject"]: each["count"] for each in report["obstacles"]}
-    assert (status, report["keys"], obstacles, ours("DBSIZE")) == (1, 1, {"array": 2, "vectorset": 1}, 0)
+    assert (status, report["keys"], obstacles, ours("DBSIZE")) == (1, 2, {"array": 2}, 0)
     excluded = ("--exclude-type", "array", "--exclude-type", "vectorset")
     assert redraft_json("import", url, "--dry-run", *excluded, *flags)["obstacles"] == []
     assert redraft_json("import", url, *address, *excluded, *(flags or ("--cut-over", "1")))["unselected"] == 3

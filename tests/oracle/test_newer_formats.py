@@ -100,11 +100,10 @@ def test_active_times_survive_restore_and_a_dump_in_the_old_format(ours: Connect
 
 def test_restore_names_unsupported_types(ours: Connection, start: Start) -> None:
     theirs = start("redis8")
-    for name, line in {"array": "ARSET @ 0 a", "vectorset": "VADD @ VALUES 1 1 a"}.items():
-        create(theirs, name, line)
-        ours("SET", "key", "kept")
-        assert f"the type {name} is not supported" in str(ours("RESTORE", "key", 0, theirs("DUMP", name), "REPLACE"))
-        assert ours("GET", "key") == b"kept"
+    create(theirs, "array", "ARSET @ 0 a")
+    ours("SET", "key", "kept")
+    assert "the type array is not supported" in str(ours("RESTORE", "key", 0, theirs("DUMP", "array"), "REPLACE"))
+    assert ours("GET", "key") == b"kept"
 
 
 def test_a_stream_whose_last_id_was_lowered_is_restored(ours: Connection, start: Start) -> None:

@@ -189,7 +189,7 @@ def test_every_write_command_is_imported(
 @pytest.mark.parametrize("release", ["redis8"])
 def test_unsupported_types_can_be_left_out(source: RedisServer, server: Server, tmp_path: Path) -> None:
     lines = (
-        "VADD new:vectors VALUES 2 1 0 a", "ARSET new:array 0 a 5 1.5 a-longer-string", "ARINSERT new:array b",
+        "ARSET new:array 0 a 5 1.5 a-longer-string", "ARINSERT new:array b",
         "SET plain 1", "SELECT 1", "ARSET other 0 a", "SAVE",
     )  # fmt: skip
     run_commands(source, [line.split() for line in lines])

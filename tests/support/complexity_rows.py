@@ -50,6 +50,7 @@ def data(size: int) -> Iterator[tuple[object, ...]]:
     yield "TOPK.RESERVE", "top", 5, 25 * size, 2, 0.9
     yield "TDIGEST.CREATE", "digest", "COMPRESSION", 2
     yield "TDIGEST.ADD", "digest", *numbers
+    yield from [("VADD", "vectors", "VALUES", 2, 1, each, f"m{each}", "SETATTR", f'{{"n":{each}}}') for each in numbers]
     yield "XGROUP", "CREATE", "stream", "g", 0, "MKSTREAM"
     yield from [("XADD", "stream", each + 1, "f", "v") for each in numbers]
     yield "XREADGROUP", "GROUP", "g", "c", "COUNT", size - 50, "STREAMS", "stream", ">"
@@ -174,6 +175,10 @@ _SKETCHES = """BF.RESERVE bf{run} 0.1 9 | BF.ADD bloom {i} | BF.MADD bloom a{i} 
     | TDIGEST.MIN digest | TDIGEST.MAX digest | TDIGEST.QUANTILE digest 0.5 | TDIGEST.CDF digest 9
     | TDIGEST.RANK digest 9 | TDIGEST.REVRANK digest 9 | TDIGEST.BYRANK digest 9 | TDIGEST.BYREVRANK digest 9
     | TDIGEST.TRIMMED_MEAN digest 0.1 0.9"""
+_VECTOR_SETS = """VADD vectors VALUES 2 1 2 new{i} | VADD vectors VALUES 2 1 2 m{i} SETATTR 1 | VREM vectors m1{i}
+    | VSETATTR vectors m5 {i} | VGETATTR vectors m5 | VEMB vectors m5 | VEMB vectors m5 RAW | VISMEMBER vectors m5
+    | VCARD vectors | VDIM vectors | VINFO vectors | VRANDMEMBER vectors | VRANDMEMBER vectors 3
+    | VRANGE vectors (m5 + 3 | VADD few-vectors VALUES 2 1 2 a ; VSIM few-vectors ELE a | VLOAD loaded {vectors}"""
 _SEARCH = """FT.SEARCH index w7 | FT.SEARCH index @tag:{{t7}} | FT.SEARCH index '@number:[7 9]' SORTBY number
     | FT.SEARCH index 'all w7' | FT.AGGREGATE index w7 LOAD 1 @number | HSET doc:7 number 7.{i} ; FT.SEARCH index w7
     | FT.ALIASADD a{i} index | FT.ALIASUPDATE a index | FT.ALIASUPDATE a index ; FT.ALIASDEL a
@@ -296,6 +301,7 @@ REFUSED = {
 LOGARITHMIC = {
     "keys": _KEYS, "strings": _STRINGS, "lists": _LISTS, "hashes": _HASHES, "sets": _SETS, "sorted sets": _SORTED_SETS,
     "streams": _STREAMS, "json": _JSON, "search": _SEARCH, "scripts": _SCRIPTS, "sessions": _SESSIONS,
+    "vector sets": _VECTOR_SETS,
     "server": _SERVER, "cluster": _CLUSTER, "membership": _MEMBERSHIP, "placement": _PLACEMENT,
     "sketches": _SKETCHES,
     "internal": _INTERNAL, "busy": "SCRIPT KILL | FUNCTION KILL", "refused": "|".join(REFUSED.values()),
@@ -337,6 +343,8 @@ LINEAR = {
         | JSON.ARRINDEX array $.all -1 | JSON.ARRINSERT array $.all 0 1 | JSON.ARRPOP array $.all 0
         | JSON.ARRTRIM array $.all 1 -2 | JSON.NUMINCRBY object $.* 1 | JSON.DEBUG MEMORY object""",
     "sketches": "BF.SCANDUMP bloom 1 | CF.SCANDUMP cuckoo 1 | CF.COMPACT cuckoo | CMS.MERGE sketch 1 sketch",
+    "vector sets": """VSIM vectors ELE m5 | VSIM vectors ELE m5 FILTER .n<0 | VSIM vectors ELE m5 COUNT {n} WITHATTRIBS
+        | VRANGE vectors - + | VRANDMEMBER vectors {n} | DUMP vectors""",
     "search": """FT.SEARCH index all | FT.SEARCH index * SORTBY number
         | FT.CREATE other PREFIX 1 doc: SCHEMA word TEXT v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2
         ; [FT.HYBRID other SEARCH all VSIM @v $v PARAMS 2 v a] ; FT.DROPINDEX other

@@ -22,6 +22,7 @@ from msgspec import msgpack
 from storage.conftest import ShardNode
 from trio.testing import MockClock
 
+from oracle.vector_set_commands import LOADED
 from redraft.assembly.commands import TABLE
 from redraft.cluster.invitation import new_cluster_id
 from redraft.commands.command import Command
@@ -224,7 +225,7 @@ class SingleNode(Subject):
             "{functions}": [client("FUNCTION DUMP")], "{id}": [client("CLUSTER MYID")], "{level}": [NEWEST],
             "{cursor}": lambda: self.reply()[1:], "{index}": lambda: [node.shards[0].shard.applied.index],
             "{login}": lambda: [login_proof(node.user_service.logins.key(), self.reply())],
-            "{describe}": [replication.encode(Describe())],
+            "{describe}": [replication.encode(Describe())], "{vectors}": [LOADED],
         }  # fmt: skip
         self.saver = client
 

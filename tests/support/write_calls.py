@@ -11,6 +11,7 @@ from random import Random
 from typing import Any
 
 from oracle.documented_commands import PAYLOADS
+from oracle.vector_set_commands import LOADED
 from redraft.assembly.commands import TABLE
 from redraft.shard.entry import pack
 from support.world import World
@@ -23,6 +24,7 @@ KEYS = {
     "hyperloglog": "hll dense-hll corrupt-hll", "json": "document flat-document",
     "bf": "bloom full-bloom", "cf": "cuckoo full-cuckoo", "cms": "sketch other-sketch", "topk": "top",
     "tdigest": "digest empty-digest",
+    "vector_set": "vectors one-vector",
 }  # fmt: skip
 ALL_KEYS = sorted({key for keys in KEYS.values() for key in keys.split()})
 FIXTURES = """FLUSHALL; SET text ab; SET number 10; RPUSH list a b 1 a; RPUSH one-element a; HSET hash a 1 b x
@@ -39,6 +41,7 @@ MODULE_FIXTURES = {
     "cms": "CMS.INITBYDIM sketch 3 2; CMS.INCRBY sketch a 1; CMS.INITBYDIM other-sketch 3 2",
     "topk": "TOPK.RESERVE top 2 1 2 0.5; TOPK.ADD top a b",
     "tdigest": "TDIGEST.CREATE digest COMPRESSION 1; TDIGEST.ADD digest 1 2 3 4 5 6 7 8 9; TDIGEST.CREATE empty-digest",
+    "vector_set": "VADD vectors VALUES 3 1 2 3 a SETATTR 1; VADD vectors VALUES 3 0 1 0 b; VADD one-vector FP32 abcd a",
 }
 """Only the commands of each group get these, since most followers in the tests lack the modules."""
 CORRUPT_HLL = b"HYLL\x01" + bytes(10) + b"\x80\x5f\xff"
@@ -82,6 +85,9 @@ _BY_COMMAND_AND_NAME = {
     "cms.initbydim width": "0 3",
     "cms.incrby increment": "0 1 100 -1",  # an overflow is an error at a Redis replica too
     "topk.reserve width": "0 3",
+    "vadd blob": "abcdefghijkl lkjihgfedcba abcd",
+    "vadd count": "1 3",
+    "vadd links": "16 16 4",
     "setbit value": "0 1",
     "zremrangebylex min": "- [a (c",
     "zremrangebylex max": "+ [a (c",
@@ -156,7 +162,7 @@ class CallGenerator:
             time_ms = self._now_ms + random.choice([-5, 3, 9, 100_000])
             return b"%d" % (time_ms if "milli" in name else time_ms // 1000)
         if name == "serialized-value":
-            return random.choice(PAYLOADS)
+            return random.choice([*PAYLOADS[:1], LOADED] if self._name == "vload" else PAYLOADS)
         if self._group == "json" and (name, kind) == ("value", "string"):
             return random.choice(_JSON_VALUES.split()).encode()
         by_name = next((words for names, words in _BY_NAME.items() if name in names.split()), None)

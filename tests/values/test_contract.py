@@ -22,6 +22,7 @@ from redraft.datatypes.probabilistic.count_min import CountMinSketch
 from redraft.datatypes.probabilistic.cuckoo import CuckooFilter
 from redraft.datatypes.probabilistic.t_digest import TDigest
 from redraft.datatypes.probabilistic.top_k import TopK
+from redraft.datatypes.vectorset.vector_set import VectorSet
 from redraft.errors import CorruptDataError
 from redraft.http.pages import PREVIEW_COMMANDS
 from redraft.keyspace.keyspace import Keyspace
@@ -77,6 +78,10 @@ SAMPLES = {
     CountMinSketch.tag: Sample("CMS.INCRBY k m# #", "CMS.INCRBY k m1 1 x 2", start="CMS.INITBYDIM k 2000 3"),
     TopK.tag: Sample("TOPK.INCRBY k m# #", "TOPK.INCRBY k x 9999 m2 1", start="TOPK.RESERVE k 3 500 3 0.9"),
     TDigest.tag: Sample("TDIGEST.ADD k #", "TDIGEST.ADD k" + " -1.5" * 700, start="TDIGEST.CREATE k"),
+    VectorSet.tag: Sample(
+        'VADD k REDUCE 2 VALUES 3 # 1 -2 m# SETATTR {"n":#}',
+        "VADD k REDUCE 2 VALUES 3 0 1 1 m2; VREM k m1; VSETATTR k m3 {}; VADD k REDUCE 2 VALUES 3 1 0 0 new",
+    ),
 }
 SMALL, LARGE = 4, 1100
 

@@ -172,6 +172,21 @@ def test_nor_does_it_get_one_in_a_payload(write):
     assert (replica.written(), replica.client.closed) == ([], True)
 
 
+@pytest.mark.parametrize("write", ["RESTORE", "VLOAD"])
+def test_a_replica_gets_vector_sets_as_commands_but_never_in_a_payload_or_snapshot(write):
+    cluster = Cluster(repl_modules="yes")
+    replica, tool = Follower(cluster, REDIS_8), Follower(cluster, TOOL)
+    payload = cluster("VADD k VALUES 2 1 0 a", "DUMP k")
+    assert (replica.written(), replica.client.closed) == (["k"], False)
+    cluster((write, "copy", *[0] * (write == "RESTORE"), payload))
+    assert (replica.written(), replica.client.closed, tool.written()) == ([], True, ["k", "copy"])
+    for _ in range(2):
+        cluster.pass_time(6000)
+        refused = Follower(cluster, REDIS_8, replica)
+        assert (refused.reply, "vector" in refused.words) == ("-NOMASTERLINK", True)
+        cluster.pass_time(20_000)
+
+
 def test_the_snapshot_has_the_announced_format_and_keys_that_are_expired_but_not_deleted():
     cluster = Cluster()
     cluster("SET k v PX 500", "HSETEX h PX 500 FIELDS 1 f v", "REDRAFT STANDBY FENCE")

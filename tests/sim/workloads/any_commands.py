@@ -32,8 +32,9 @@ from oracle import (
     sort_commands,
     sorted_set_commands,
     stream_commands,
+    vector_set_commands,
 )
-from oracle.commands import Command, words
+from oracle.commands import Command, weighted, words
 from oracle.drawing import draw
 from redraft.rdb import payload
 from redraft.rdb.contents import HashContent, ListContent, SortedSetContent, StreamContent, StreamGroup, StringContent
@@ -111,6 +112,7 @@ REDIS_8_FAMILIES = (
     conditional_commands.command, option_commands.command, newer_stream_commands.command,
     _timed_streams, _timed_strings, _newer_node_commands,
     probabilistic_commands.command,
+    weighted(6, vector_set_commands.command, vector_set_commands.own_command),
 )  # fmt: skip
 """The commands and options of feature level 22 and later."""
 _NEVER = (
