@@ -2,12 +2,16 @@
 
 One client sends the searches. Each element has a number from 0 to 99 as an attribute. A filter accepts half of the
 elements, or none, in which case the search evaluates it for all of them. The cost of VADD includes its flush.
+That of a search is the median of several rounds.
 """
 
 from __future__ import annotations
 
 import sys
+from collections import defaultdict
+from itertools import product
 from pathlib import Path
+from statistics import median
 
 import numpy
 
@@ -30,7 +34,7 @@ SEARCHES = {
     "Filter accepts half, ms": ("FILTER", ".n<50"),
     "Filter accepts none, ms": ("FILTER", ".n<0"),
 }
-QUERIES = 20
+ROUNDS, QUERIES = 7, 5
 
 
 def measure(system: System, size: int, quantization: str, dimensions: int) -> dict[str, float]:
@@ -46,12 +50,12 @@ def measure(system: System, size: int, quantization: str, dimensions: int) -> di
     bulk_load(system.port, (("VADD", "k", "FP32", vector(), n, *options, f'{{"n":{n % 100}}}') for n in range(size)))
     check_replies(system.port, [("SAVE",)])
     costs = {"VADD, µs": 1e6 * (system.cpu_seconds() - before) / size}
-    for column, words in SEARCHES.items():
-        check_replies(system.port, [("VSIM", "k", "FP32", vector(), *words)])
+    rounds = defaultdict(list)
+    for _, (column, words) in product(range(ROUNDS), SEARCHES.items()):
         before = system.cpu_seconds()
         check_replies(system.port, [("VSIM", "k", "FP32", vector(), *words) for _ in range(QUERIES)])
-        costs[column] = 1e3 * (system.cpu_seconds() - before) / QUERIES
-    return costs
+        rounds[column].append(1e3 * (system.cpu_seconds() - before) / QUERIES)
+    return costs | {column: median(values) for column, values in rounds.items()}
 
 
 def main(argv: list[str]) -> None:

@@ -35,7 +35,7 @@ def test_lolwut_ends_with_the_version_as_redis_does(client: Client) -> None:
 
 
 def test_only_the_built_in_modules_are_listed(client: Client) -> None:
-    assert [each[1] for each in client("MODULE LIST")] == [b"ReJSON", b"search"]
+    assert [each[1] for each in client("MODULE LIST")] == [b"ReJSON", b"bf", b"search", b"vectorset"]
     refused = ReplyError(NOT_ENABLED.replace("DEBUG", "MODULE").replace("debug", "module"))
     assert [client("MODULE LOAD x"), client("MODULE UNLOAD x"), client("MODULE LOADEX x")] == [refused] * 3
     willing = World(enable_module_command="yes").connect()

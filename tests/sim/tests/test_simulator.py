@@ -62,7 +62,7 @@ def test_streams_send_every_command_of_the_table() -> None:
     random = Random(1)
     drawn = {any_command(random)[0].lower().decode("latin-1") for _ in range(20_000)}
     drawn |= {any_wait(random)[0].lower().decode() for _ in range(500)}
-    drawn |= {any_command(random, REDIS_8_FAMILIES)[0].lower().decode("latin-1") for _ in range(3000)}
+    drawn |= {any_command(random, REDIS_8_FAMILIES)[0].lower().decode("latin-1") for _ in range(20_000)}
     names = {command.name for command in TABLE if "|" not in command.name}
     names -= {
         command.name for command in TABLE if command.group in ("json", "search")
