@@ -78,6 +78,7 @@ PREFIXES = {
         "Retry only if idempotent, as with REDRAFT ONCE.",
         may_have_run=True,
     ),
+    "WITHCOUNT": Explanation("TOPK.LIST has an unknown option. The text is Redis's.", "Correct the call."),
     "WRONGPASS": Explanation("The credentials are wrong, or the user is disabled.", "Check the user and password."),
     "WRONGTYPE": Explanation("The key or JSON path holds another type.", "Use that type's commands."),
 }

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from redraft.commands.command import all_categories
+from redraft.commands.modules import module_categories
 from support.acl import CALL, COMMANDS, Place, sample
 from support.processes import Connection, RedisServer
 
@@ -123,7 +124,7 @@ def test_the_categories_and_key_access_of_every_command_agree(pair: tuple[Both, 
     known = {name.decode() for name in admin.theirs("COMMAND", "LIST")}
     samples = [sample(each) for each in COMMANDS if each.name in known - STRICTER or each.name.startswith("debug|")]
     dry_run = [b"ACL", b"DRYRUN", b"u"]
-    for category in [each for each in all_categories() if each not in ("json", "search")]:  # the oracles lack modules
+    for category in [each for each in all_categories() if each not in module_categories()]:  # the oracles lack modules
         admin.agree(f"ACL SETUSER u reset ~* &* +@{category}")
         replies = zip(samples, *admin.ask(*(dry_run + each.argv for each in samples)), strict=True)
         different = {each.argv[0] for each, ours, theirs in replies if (ours == b"OK") != (theirs == b"OK")}

@@ -15,9 +15,9 @@ from redraft.commands.traits import NOT_IN_REDIS
 from support.processes import RedisServer, Server
 
 ADDITIONS = {each.name.encode() for each in TABLE.with_subcommands() if NOT_IN_REDIS in each.traits}
-OWN = (b"redraft", b"sentinel", b"debug|", b"json.", b"ft.")
-"""Prefixes of the names that no oracle lists. Redis has SENTINEL only in Sentinel mode, DEBUG as one command, and JSON
-and search as modules."""
+OWN = (b"redraft", b"sentinel", b"debug|", b"json.", b"ft.", b"bf.", b"cf.", b"cms.", b"topk.", b"tdigest.", b"ts.")
+"""Prefixes of the names that no oracle lists. Redis has SENTINEL only in Sentinel mode, DEBUG as one command, and the
+others as modules."""
 VECTOR_COMMANDS = {each.name.encode() for each in TABLE if each.group == "vector_set"}
 """Redis lists them as a module's commands, in upper case and without categories."""
 OTHER_FLAGS = {b"cluster|myshardid", b"cluster|slot-stats", b"waitaof"}

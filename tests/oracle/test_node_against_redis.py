@@ -19,6 +19,7 @@ from oracle.comparing import (
     unordered_pairs,
 )
 from oracle.node_commands import sequence
+from redraft.commands.modules import module_categories
 from support.processes import RedisServer, ReplyError, Server
 
 pytestmark = pytest.mark.redis_server
@@ -37,7 +38,7 @@ def slow_ones_apart(reply: Typed) -> Typed:
 def without_modules(reply: Typed) -> Typed:
     """Remove the categories of the modules that the oracles lack."""
     if isinstance(reply, tuple) and isinstance(reply[1], list):
-        return reply[0], [each for each in reply[1] if each not in (b"json", b"search")]
+        return reply[0], [each for each in reply[1] if each.decode() not in module_categories()]
     return reply
 
 

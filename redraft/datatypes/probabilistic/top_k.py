@@ -180,8 +180,9 @@ def _decayed(count: int, trials: int, decay: float, draw: Callable[[], float]) -
     Many trials are not made one by one. Each run of successes then takes the average number of them.
     """
     max_run = count if decay == 1 else max(1, int(RUN_TOLERANCE / (1 - decay)))
-    while count and trials and (chance := _power(decay, count)):
-        run = min(count, max_run)
+    while count and trials:
+        run = 1 if trials <= SINGLE_TRIALS else min(count, max_run)
+        chance = _power(decay, count - run // 2)
         if trials <= SINGLE_TRIALS:
             trials -= 1
             count -= draw() <= chance
