@@ -60,6 +60,8 @@ arguments, and `context.Context` is what a handler can do. Some types have helpe
   which `lock_keys.py` tells which blocked clients it may serve.
 * If a command accesses keys that it does not name, or another database, declare `footprint` (`footprint.py`). WATCH,
   locks, tracking and prefetch rely on it, and the simulator checks it.
+* If a value decides which other keys a command uses, as a compaction rule does, declare `links` (`links.py`).
+* A read that can take long may return the steps that compute its reply from a snapshot (`unfinished.py`).
 * A command whose keys are in several shards runs on copies of their values. `sharding/transactions/multikey/` has
   cheaper strategies for some commands.
 * A read that scans a whole large value can run in time slices, on a snapshot (`unfinished.py`).

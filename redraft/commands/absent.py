@@ -20,6 +20,7 @@ _NAMES_BY_REASON = {
     "use a script that pops or removes the members and adds them": "bzmove zmove zmovemember",
     "redraft has no hash templates; use HSET": "himport",
     "use a `volatile-` eviction policy, which spares the keys without a TTL": "bless",
+    "redraft has the time series commands of Redis 8.8": "ts.nrange ts.nrevrange ts.querylabels ts.read",
     "use `redraft backup`": "backup",
     "it is internal to Redis's slot migration": "trimslots cluster|syncslots",
     "use CLUSTER MIGRATION": "cluster|migrateslots cluster|getslotmigrations cluster|cancelslotmigrations",
@@ -42,20 +43,13 @@ _SEARCH_NAMES_BY_REASON = {
     "documents are ordinary keys: use the hash or JSON commands": "ft.add ft.del ft.get ft.mget",
 }
 _SEARCH_REASONS = {name.encode(): reason for reason, names in _SEARCH_NAMES_BY_REASON.items() for name in names.split()}
-_MODULE_REASONS = {
-    b"ts": "redraft has no time series type",
-}
-"""By the prefix of the module's commands."""
 
-_MODULE_TYPES = {
-    b"ts": "TSDB-TYPE",
-}  # fmt: skip
 _TYPES_BY_REASON = {
     REASONS[b"arset"]: "array", REASONS[b"vlinks"]: "vectorset", REASONS[b"phset"]: "pathhash",
     REASONS[b"saddex"]: "set", REASONS[b"bitconvert"]: "bitmap", REASONS[b"zmove"]: "zset",
 }  # fmt: skip
 
-CATEGORIES = ("array", "timeseries")
+CATEGORIES = ("array",)
 """The ACL categories of Redis 8 that contain only unsupported commands."""
 
 
@@ -65,8 +59,7 @@ _OBSOLETE = (b"stralgo", b"post", b"host:")
 
 def maybe_type_of(name: bytes) -> str | None:
     """What TYPE replies for the keys of an unsupported command, given in lower case; None if that is unknown."""
-    prefix, dot, _ = name.partition(b".")
-    return _MODULE_TYPES.get(prefix) if dot else _TYPES_BY_REASON.get(REASONS.get(name, ""))
+    return _TYPES_BY_REASON.get(REASONS.get(name, ""))
 
 
 def is_known(name: bytes) -> bool:
@@ -76,6 +69,5 @@ def is_known(name: bytes) -> bool:
 
 def explain(name: bytes, reasons: dict[bytes, str] = REASONS) -> str | None:
     """The end of the error text for a full lower-case command name, or None if the name is simply unknown."""
-    prefix, _, rest = name.partition(b".")
-    reason = _SEARCH_REASONS.get(name) or _MODULE_REASONS.get(prefix) if rest else reasons.get(name)
+    reason = _SEARCH_REASONS.get(name) or reasons.get(name)
     return reason and f"unsupported: {reason}"

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from redraft.commands.effect_rules import EffectRule
 from redraft.commands.events import EventRule, read
 from redraft.commands.joined import Joined
+from redraft.commands.links import Links
 from redraft.commands.modules import module_categories
 from redraft.commands.options import block_time_at
 from redraft.commands.scopes import Footprint
@@ -146,8 +147,11 @@ class Basis(enum.Enum):
     """Keys that it does not name."""
     RELOCATION = enum.auto()
     """None, but the write moves data out of a key, so later writes cannot be estimated from the applied state."""
+    LINKS = enum.auto()
+    """None. The write has a growth only so that the leader checks it for links (`commands.links`)."""
 
 
+ALLOCATES_NOTHING = (Basis.RELOCATION, Basis.LINKS)
 UNCHECKED_PAGED_BYTES = 8 << 20
 """A write may always hold this much of paged values, since a full node must accept the removals that free memory."""
 
@@ -289,6 +293,10 @@ class Command:
     """Set for writes that may hold much of a paged value in memory."""
     effect: EffectRule | None = None
     """How a logged write is recorded for followers (`commands.effect_rules`)."""
+    links: Links | None = None
+    """Set if a call may follow links to keys that it does not name, or may give links to a key (`commands.links`)."""
+    speculative_form: Command | None = field(default=None, repr=False)
+    """What stands for a call that may have to follow links (`node.scripts.linked_calls`), once one did."""
     looked_up: Callable[[list[bytes]], list[bytes]] = field(default=lambda _: [], repr=False)
     """Returns the keys of a call that count as keyspace hits or misses (`commands.key_uses`)."""
     keeps_reply: bool = field(init=False)
@@ -307,6 +315,8 @@ class Command:
     """Whether the first key is read, whether it is written, and the same for the other keys."""
     uses_first_key_only: bool = field(init=False)
     """Whether the footprint is just `argv[1]`, in the selected database."""
+    uses_one_slot: bool = field(init=False)
+    """Whether every call needs only the slot of `argv[first_key]`."""
     is_scripting: bool = field(init=False)
     """Whether the command runs or manages scripts or functions."""
     runs_script: bool = field(init=False)
@@ -350,6 +360,8 @@ class Command:
             read(self.events)
         if self.key_access and not (self.first_key or self.find_keys):
             raise ValueError(f"{self.name}: key access without keys")
+        if self.links is not None and "write" in self.flags and self.growth is None and SPECULATIVE not in self.traits:
+            raise ValueError(f"{self.name}: a write with links needs a growth")
         if BY_NODE in self.traits:
             self.kind = Kind.SESSION
         elif "write" in self.flags or SPECULATIVE in self.traits:
@@ -375,6 +387,7 @@ class Command:
         self.is_coordinated = COORDINATED in self.traits
         self.key_modes = self._key_modes()
         self.uses_first_key_only = self.has_keys and one_key and self.first_key == 1 and self.footprint_rule is None
+        self.uses_one_slot = one_key and self.may_cross_slots is None
         self.is_scripting = self.group == "scripting"
         self.runs_script = self.is_scripting and self.has_keys
         self.has_inner_calls = self.is_speculative or self.is_scripting
@@ -407,6 +420,7 @@ class Command:
         clone = object.__new__(Command)
         clone.__dict__.update(self.__dict__)  # the constructor would validate it again
         clone.statistics = CommandStatistics()
+        clone.speculative_form = None
         clone.subcommands = {name: sub.copy() for name, sub in self.subcommands.items()}
         return clone
 

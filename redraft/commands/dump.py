@@ -17,6 +17,7 @@ from redraft.commands.context import Context
 from redraft.commands.dump_contents import content_of, value_of
 from redraft.commands.effect_rules import Effect
 from redraft.commands.grammar import Grammar, Option, bounded
+from redraft.commands.links import Links
 from redraft.commands.table import command
 from redraft.commands.type_registry import BY_NAME, DATA_TYPES
 from redraft.common.integers import INT64_MAX
@@ -31,6 +32,7 @@ from redraft.rdb.skipping import without_key_metadata
 from redraft.resp.budget import TOO_LARGE
 from redraft.resp.reply import OK
 from redraft.values.composite import Composite
+from redraft.values.linked import Linked
 from redraft.values.paged.string import AnyString
 
 WRONG_SEAL = "ERR DUMP payload version or checksum are wrong"
@@ -60,12 +62,17 @@ def dump(context: Context, argv: list[bytes]) -> Any:
     return None if has_expired(content) else payload.dump(content)
 
 
+def _linked_keys(context: Context, argv: list[bytes]) -> list[bytes]:
+    module_type = module_values.maybe_type_of(argv[3])
+    return argv[1:2] if module_type and issubclass(BY_NAME[module_type.name.encode()].value_class, Linked) else []
+
+
 _restores = partial(
     command, arity=-4,
     complexity="O(N) where N is the number of members of a collection, O(N*log(N)) for a sorted set.",
     keys=(1, 1, 1), access="OW update", acl="keyspace dangerous",
     syntax="key ttl serialized-value [REPLACE]^3.0.0 [ABSTTL]^5.0.0 [IDLETIME seconds]^5.0.0 [FREQ frequency]^5.0.0",
-    events="g restore|del", traits="no_touch",
+    events="g restore|del", traits="no_touch", links=Links(gives_links=_linked_keys),
 )  # fmt: skip
 
 
@@ -122,6 +129,8 @@ def restore(context: Context, argv: list[bytes]) -> Any:
     # A deadline that overflows 64 bits counts as past, because it wraps round in Redis.
     if deadline_ms and not context.now_ms < deadline_ms <= INT64_MAX:
         return OK
+    if isinstance(value, Linked):
+        value.place_at(key, may_keep_links=True)
     context.db.put(key, value, keeps_deadline=False)
     context.accesses.note_restored(context, key, options.get(b"idletime"), options.get(b"freq"))
     if deadline_ms:

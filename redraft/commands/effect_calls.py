@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from redraft.commands.scopes import ALL_DATABASES, Scope
+from redraft.commands.type_registry import OWN_EFFECTS
 from redraft.resp.parser import unpack_calls
 
 Calls = list[list[bytes]]
@@ -20,7 +21,7 @@ def keys_of_effect(argv: list[bytes]) -> list[bytes]:
         return argv[1 :: KEY_STEPS[name]]
     if name in RENAMES:
         return argv[1:3]
-    if name in KEYLESS or (name == b"REDRAFT" and argv[1] not in _WITH_KEY):
+    if name in KEYLESS or (name == b"REDRAFT" and argv[1] not in _WITH_KEY and argv[1] not in OWN_EFFECTS):
         return []
     return argv[2:3] if name in CONTAINERS else argv[1:2]
 

@@ -21,6 +21,8 @@ Estimate = Callable[[Context, list[bytes]], int]
 
 RELOCATES = Growth(Basis.RELOCATION, lambda _context, _argv: 0)
 """The growth of a write that allocates nothing, but moves data out of a key."""
+LINKS = Growth(Basis.LINKS, lambda _context, _argv: 0, lambda _: False)
+"""The growth of a write that allocates in proportion to its request, but declares `links` (`commands.links`)."""
 
 
 def extension_bytes(context: Context, key: bytes, length: int) -> int:

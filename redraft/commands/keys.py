@@ -18,12 +18,14 @@ from redraft.commands.effect_rules import Effect, Renamed
 from redraft.commands.events import Call
 from redraft.commands.grammar import Grammar, Option
 from redraft.commands.growth import RELOCATES
+from redraft.commands.links import NEEDS_LINKS, LinkedCalls, Links
 from redraft.commands.members import SCAN_OPTIONS
 from redraft.commands.options import options
 from redraft.commands.page_growth import REDIRECTS
 from redraft.commands.scopes import Footprint
 from redraft.commands.shared_effects import effects_of
 from redraft.commands.table import command
+from redraft.commands.type_registry import BY_NAME
 from redraft.common import glob
 from redraft.errors import CommandError
 from redraft.keyspace.cold.marker import Cold
@@ -33,6 +35,7 @@ from redraft.keyspace.sizes import value_bytes
 from redraft.resp.reply import OK, Status
 from redraft.slots import key_slot
 from redraft.values.btree.paged import Paged
+from redraft.values.linked import Linked, has_links
 from redraft.values.packed import Packed, unpack
 from redraft.values.value import AnyValue
 
@@ -117,6 +120,8 @@ def dbsize(context: Context, argv: list[bytes]) -> Any:
 
 def _set(db: Database, key: bytes, value: AnyValue, deadline_ms: int | None, now_ms: int) -> None:
     db.count_if_expired(key, now_ms)
+    if isinstance(value, Linked):
+        value.place_at(key)
     db.put(key, value, keeps_deadline=False)
     if deadline_ms is not None:
         db.set_deadline(key, deadline_ms)
@@ -128,14 +133,29 @@ def _rename(context: Context, source: bytes, target: bytes, *, overwrite: bool) 
         raise CommandError(errors.NO_SUCH_KEY)
     if source == target:
         return overwrite
-    if context.exists(target):
-        if not overwrite:
-            return False
+    replaces = context.exists(target)
+    if replaces and not overwrite:
+        return False
+    if isinstance(value, Linked) and value.has_links():
+        raise CommandError(NEEDS_LINKS)
+    if replaces:
         context.delete(target)
     deadline_ms = context.db.deadline(source)
     context.db.take(source)
     _set(context.db, target, value, deadline_ms, context.now_ms)
     return True
+
+
+def _rename_linked(calls: LinkedCalls, argv: list[bytes]) -> Reply:
+    name = calls.call([b"TYPE", argv[1]])
+    data_type = BY_NAME.get(name.text) if isinstance(name, Status) else None
+    return 0 if data_type is None or data_type.rename_linked is None else data_type.rename_linked(calls, argv)
+
+
+_RENAMES_LINKED = Links(
+    follow=_rename_linked, keys=slice(1, 2), concerns=has_links, is_last_resort=True,
+    gives_links=lambda _, argv: argv[2:],
+)  # fmt: skip
 
 
 def _rename_events(call: Call) -> None:
@@ -147,7 +167,7 @@ def _rename_events(call: Call) -> None:
 @command(
     "RENAME", 3, "write", group="generic", since="1.0.0", summary="Rename a key, replacing any existing target",
     keys=(1, 2, 1), access="RW access delete; OW update", acl="keyspace", syntax="key newkey", events=_rename_events,
-    effect=Renamed(b"RENAME"), growth=RELOCATES, page_growth=REDIRECTS,
+    effect=Renamed(b"RENAME"), growth=RELOCATES, page_growth=REDIRECTS, links=_RENAMES_LINKED,
 )  # fmt: skip
 def rename(context: Context, argv: list[bytes]) -> Any:
     _rename(context, argv[1], argv[2], overwrite=True)
@@ -158,7 +178,7 @@ def rename(context: Context, argv: list[bytes]) -> Any:
     "RENAMENX", 3, "write fast", group="generic", since="1.0.0", summary="Rename a key unless the new name is taken",
     keys=(1, 2, 1), access="RW access delete; OW insert", acl="keyspace", syntax="key newkey",
     history="3.2.0 Both names may be the same", events=_rename_events,
-    effect=Renamed(b"RENAME"), growth=RELOCATES, page_growth=REDIRECTS,
+    effect=Renamed(b"RENAME"), growth=RELOCATES, page_growth=REDIRECTS, links=_RENAMES_LINKED,
 )  # fmt: skip
 def renamenx(context: Context, argv: list[bytes]) -> Any:
     return int(_rename(context, argv[1], argv[2], overwrite=False))
@@ -300,7 +320,7 @@ def _record_swapdb(context: Context, argv: list[bytes], reply: Reply) -> None:
 @command(
     "SWAPDB", 3, "write fast", group="server", since="4.0.0", acl="keyspace dangerous",
     summary="Exchange two databases", syntax="index1 index2", traits="in_one_shard", footprint=_swap_footprint,
-    effect=_record_swapdb, growth=RELOCATES, page_growth=REDIRECTS,
+    effect=_record_swapdb, growth=RELOCATES, page_growth=REDIRECTS, links=Links(gives_links=lambda *_: None),
 )  # fmt: skip
 def swapdb(context: Context, argv: list[bytes]) -> Any:
     count = context.keyspace.limit

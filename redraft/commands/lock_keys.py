@@ -53,6 +53,8 @@ def keys_of(calls: Iterable[Call]) -> KeySet:
             names.add((database, argv[1]))
         elif command.lock_rule is not None:
             keys.update(command.lock_rule(argv))
+        elif command.is_speculative and command.links is not None:
+            names.update([(database, argv[at]) for at in command.key_positions(argv)])
         elif command.is_speculative:  # REDRAFT ONCE
             names.add((RECEIPTS, argv[2]))
             with suppress(CommandError):

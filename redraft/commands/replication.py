@@ -95,7 +95,9 @@ def _replace_some_receipts(keyspace: Keyspace) -> None:
 
 def is_fenced(command: Command) -> bool:
     """Whether only a primary executes a command: it is a client's write, or is logged for one."""
-    return command.name in _FOR_CLIENTS if command.internal else "write" in command.flags
+    if command.internal:
+        return command.name in _FOR_CLIENTS or command.links is not None
+    return "write" in command.flags
 
 
 def is_state_change(argv: list[bytes]) -> bool:

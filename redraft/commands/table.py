@@ -25,6 +25,7 @@ from redraft.commands.effect_rules import EffectRule
 from redraft.commands.events import EventRule
 from redraft.commands.joined import Joined
 from redraft.commands.key_uses import maybe_finder
+from redraft.commands.links import Links
 from redraft.commands.syntax import usage
 from redraft.commands.traits import FOR_CLIENTS
 from redraft.errors import CommandError, UserError
@@ -297,6 +298,7 @@ def command(
     effect: EffectRule | None = None,
     growth: Growth | None = None,
     page_growth: PageGrowth | None = None,
+    links: Links | None = None,
 ) -> Callable[[Handler], Handler]:
     """Declare the decorated function as a command's handler.
 
@@ -317,7 +319,7 @@ def command(
             full, handler, arity, frozenset(flags.split()), group, since, summary, complexity, *keys, find_keys, access,
             frozenset(acl.split()), tuple(tips), run, level, internal, enabled_by, syntax, history,
             deprecated, frozenset(traits.split()), joined, events, secrets, is_noop, may_cross_slots, blind_argc,
-            in_script, footprint, locks, effect=effect, growth=growth, page_growth=page_growth,
+            in_script, footprint, locks, effect=effect, growth=growth, page_growth=page_growth, links=links,
         )  # fmt: skip
         declared.looked_up = maybe_finder(declared) or declared.looked_up
         parent, _, sub = full.partition("|")

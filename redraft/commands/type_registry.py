@@ -9,14 +9,16 @@ Offline tools load this module, so it must not import the command table.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
 from typing import Any
 
+from redraft.keyspace import catalog
 from redraft.rdb import module_values
 from redraft.rdb.contents import ModuleContent
 from redraft.rdb.module_values import ModuleType
 from redraft.values import codec
+from redraft.values.paged.composite import paged_class
 from redraft.values.value import Value
 
 
@@ -75,6 +77,15 @@ class DataType:
     live_import_warning: str = ""
     """Printed if the snapshot of a live import from Redis has such values."""
 
+    has_catalog: bool = False
+    """Whether each database lists the keys with its values (`keyspace.catalog`). Only a `Composite` can have that, and
+    a type with links needs it."""
+    rename_linked: Callable[[Any, list[bytes]], Any] | None = None
+    """The `follow` of RENAME and RENAMENX for a value that has links (`commands.links`)."""
+    own_effects: Mapping[bytes, Callable[[list[bytes]], list[list[bytes]]]] = field(default_factory=dict)
+    """The subcommands of REDRAFT that it records as effects, whose first argument is their only key. Each has a
+    function that converts a call to those for a Redis replica."""
+
 
 DATA_TYPES: list[DataType] = []
 BY_TAG: dict[int, DataType] = {}
@@ -86,6 +97,8 @@ TYPE_GROUPS: set[str] = set()
 """The command groups of all registered types."""
 REMOVAL_EVENTS: set[bytes] = set()
 """The `removal_events` of all registered types."""
+OWN_EFFECTS: dict[bytes, Callable[[list[bytes]], list[list[bytes]]]] = {}
+"""The `own_effects` of all registered types."""
 
 
 def register(data_type: DataType) -> None:
@@ -99,3 +112,8 @@ def register(data_type: DataType) -> None:
     BY_CONTENT_CLASS[data_type.content_class] = data_type
     TYPE_GROUPS.add(data_type.group)
     REMOVAL_EVENTS.update(data_type.removal_events)
+    OWN_EFFECTS.update(data_type.own_effects)
+    if data_type.has_catalog:
+        value_class: Any = data_type.value_class
+        catalog.LISTED_CLASSES.update((value_class, paged_class(value_class)))
+        catalog.LISTED_TYPES.add(value_class.type_name)

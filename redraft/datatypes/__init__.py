@@ -34,9 +34,9 @@ which replicas meet them. If Redis cannot load a type's payloads at all, `DataTy
 from __future__ import annotations
 
 from redraft.commands.type_registry import DATA_TYPES
-from redraft.datatypes import json, probabilistic, vectorset
+from redraft.datatypes import json, probabilistic, timeseries, vectorset
 
-PACKAGES = (json, probabilistic, vectorset)
+PACKAGES = (json, probabilistic, timeseries, vectorset)
 """Every package of this directory, in the order in which their commands are declared."""
 
 __all__ = ["DATA_TYPES", "PACKAGES"]

@@ -19,7 +19,8 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol, cast
 
-from redraft.keyspace.cold.marker import Cold, Stored
+from redraft.keyspace.catalog import LISTED_CLASSES, LISTED_TYPES, Catalog
+from redraft.keyspace.cold.marker import Cold, Stored, type_name_of
 from redraft.keyspace.deadlines import Deadlines
 from redraft.keyspace.decoded import DecodedCharge
 from redraft.keyspace.field_deadlines import FieldDeadlines
@@ -91,6 +92,7 @@ class Footprint:
         "_outdated",
         "_sampled_at_size",
         "_value_tables",
+        "catalog",
         "cold_bytes",
         "cold_values",
         "decoded",
@@ -109,6 +111,8 @@ class Footprint:
     def __init__(self, pages: PageCache) -> None:
         self.pages = pages
         """Has the size at which values are paged."""
+        self.catalog = Catalog()
+        """It is kept here, because every value other than a string passes `add` and `forget`."""
         self.key_bytes = self.held_bytes = 0
         """Bytes of the keys, and of the values in any state, excluding per-key overhead."""
         self.cold_bytes = self.cold_values = 0
@@ -151,9 +155,13 @@ class Footprint:
             self.cold_values += 1
             if value.counted_bytes > self.largest_cold_bytes:
                 self.largest_cold_bytes = value.counted_bytes
+            if value.type_name in LISTED_TYPES:
+                self.catalog.on_added(key)
         else:
             self.uncounted.add(key)
             self.packable.append(key)
+            if type(value) in LISTED_CLASSES:
+                self.catalog.on_added(key)
 
     def load(self, keys: Sequence[bytes], values: Sequence[Stored]) -> None:
         """Start counting a batch of new keys and their values."""
@@ -170,6 +178,8 @@ class Footprint:
 
     def forget(self, key: bytes, value: Stored) -> None:
         """Stop counting a key's former value, which is not `bytes`."""
+        if key in self.catalog:
+            self.catalog.on_removed(key)
         if self.paged:
             self.paged_bytes -= self.paged.pop(key, 0)
         if key in self.uncounted:
@@ -296,6 +306,7 @@ class Footprint:
         )
         cold = [value.counted_bytes for value in held.values() if type(value) is Cold]
         assert (self.cold_bytes, self.cold_values) == (sum(cold), len(cold))
+        assert self.catalog == {key for key, value in held.items() if type_name_of(value) in LISTED_TYPES}
         assert outdated.keys() <= uncounted
         assert self.paged_bytes == sum(self.paged.values())
         assert self.paged == {

@@ -239,6 +239,8 @@ class Batch(msgspec.Struct, eq=False):
     paged_bytes: int = 0
     redirects: bool = False
     """The most that its small writes hold of paged values, and whether it has a script or `Growth.redirects`."""
+    linked: set[bytes | None] | None = None
+    """The keys to which its writes may give links (`commands.links`). The element None stands for any key."""
     speculation_ns: int = 0
     """Expected duration of speculative execution, based on the commands' mean latency."""
     touched: KeyspaceUndoLog | None = None
@@ -255,6 +257,12 @@ class Batch(msgspec.Struct, eq=False):
         """Record keys that a command uses without naming them."""
         self.keys = self.keys or KeySet()
         self.keys.update(keys)
+
+    def note_links(self, keys: list[bytes] | None) -> None:
+        """Add to `linked`. None stands for any key."""
+        if keys != []:
+            self.linked = self.linked or set()
+            self.linked.update([None] if keys is None else keys)
 
     def items_at_entry_time(self) -> int:
         """How many leading items execute at the entry's timestamp: all but the reads at the end, which may have joined
@@ -386,7 +394,7 @@ class Batch(msgspec.Struct, eq=False):
         writes = _writes_of(transaction)
         is_after_scripts = bool(self.speculative and transaction.watched)
         has_scripts = any(step.command is not None and step.command.is_speculative for step in writes)
-        self.redirects |= has_scripts
+        self.redirects |= has_scripts and any(map(_is_script, writes))
         if is_after_scripts or has_scripts or transaction.is_metered or transaction.may_leave_shard:
             self._speculate_last()
             self.logged_bytes += sum(len(word) for step in writes for word in step.argv)
@@ -436,7 +444,7 @@ class Batch(msgspec.Struct, eq=False):
         if not (may_overtake and self.speculative and self._join_scripts(owner, command, argvs, database)):
             self._add(owner, command, argvs, database)
         if len(self.items) > items:
-            self.redirects = True
+            self.redirects |= command.links is None
             self._speculate_last()
         self.writes += len(argvs)
         self.logged_bytes += size
@@ -571,6 +579,10 @@ def _is_read(command: Command | Mixed | Transaction | EffectReplay) -> bool:
     if isinstance(command, Mixed):
         return not command.logged
     return isinstance(command, Transaction) and all(map(_is_read, command.commands()))
+
+
+def _is_script(step: TransactionStep) -> bool:
+    return step.command is not None and step.command.is_speculative and step.command.links is None
 
 
 def _writes_of(transaction: Transaction) -> list[TransactionStep]:

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable
-from typing import TypeVar
 
 STEP_BYTES = 32 << 10
-
-T = TypeVar("T")
 
 
 def collected(pieces: Iterable[bytes]) -> Generator[None, None, list[bytes]]:
@@ -20,12 +17,3 @@ def collected(pieces: Iterable[bytes]) -> Generator[None, None, list[bytes]]:
             size = 0
             yield
     return found
-
-
-def finished(steps: Generator[None, None, T]) -> T:
-    """Take all steps at once."""
-    try:
-        while True:
-            next(steps)
-    except StopIteration as end:
-        return end.value  # type: ignore[no-any-return]

@@ -7,10 +7,12 @@ from itertools import chain
 
 from redraft.commands.dump_contents import content_of
 from redraft.commands.hash_arguments import MAX_DEADLINE_MS
+from redraft.commands.type_registry import OWN_EFFECTS
+from redraft.commands.unfinished import finished
 from redraft.rdb import encode, payload
 from redraft.rdb.formats import PLACEHOLDER_CONSUMER, VALKEY_9, Feature, Format
 from redraft.resp.parser import unpack_calls
-from redraft.shard.encoding_steps import STEP_BYTES, collected, finished
+from redraft.shard.encoding_steps import STEP_BYTES, collected
 from redraft.shard.interceptors import pack_calls
 from redraft.shard.source_effects import as_command
 from redraft.values import codec, slices
@@ -52,6 +54,8 @@ def _converted(argv: list[bytes], rdb_format: Format) -> list[list[bytes]]:
             calls = [[b"FUNCTION", b"DELETE", name] for name in names]
         case [b"REDRAFT", b"TRIM", key, *ids]:
             calls = [as_command(argv) if is_recent else [b"XDEL", key, *ids]]
+        case [b"REDRAFT", name, *_] if name in OWN_EFFECTS:
+            calls = OWN_EFFECTS[name](argv)
         case [b"REDRAFT", *_]:
             calls = []
         case [b"XCFGSET" | b"XIDMPRECORD", *_] if not is_recent:

@@ -39,6 +39,7 @@ from typing import Any, Protocol
 from redraft.commands import errors, parse
 from redraft.commands.command import Command, RefusedWriteError, Reply
 from redraft.commands.context import Context
+from redraft.commands.links import LinkedCalls, needs_links
 from redraft.commands.replication import is_fenced
 from redraft.commands.script_state import find_receipt
 from redraft.commands.table import CommandTable
@@ -92,6 +93,9 @@ class SpeculationServices(Protocol):
 
     def hand_over(self, batch: Batch, item: int, position: int) -> None:
         """Withdraw the call at `position` in `item`, which has left the shard, and its client's later calls."""
+
+    def linked_calls(self, speculator: Speculator) -> LinkedCalls:
+        """The calls by which a write follows links."""
 
     def is_shared(self, owner: object) -> bool:
         """Whether an owner stands for several clients, so that a large reply must not count against its limits."""
@@ -666,7 +670,7 @@ class Speculator:
             context.accesses.note_script_call(context, command, argv)
         return context.tally.add_call(command, invoke(context, command, argv))
 
-    def write(self, command: Command, argv: list[bytes]) -> Reply:
+    def write(self, command: Command, argv: list[bytes], *, follows_links: bool = True) -> Reply:
         """Execute a script's write and return its reply or error. The caller has checked the arity."""
         if self._blind:
             self.flush_blind_writes()
@@ -691,6 +695,9 @@ class Speculator:
         if command.counts_lookups:
             context.tally = self._apply_executor.new_tally()
         reply = invoke(context, command, argv)
+        if command.links is not None and needs_links(reply):
+            self._meter.refund_effect(size)
+            return self._follow_links(command, argv) if follows_links else reply
         if touches != undo.touches or draws != context.draws or was_reshaped or undo.is_reshaped:
             self._effects.append(Effect(command, argv, database, encode(reply, 3) if self.verifies_replies else b""))
             if isinstance(reply, CommandError):
@@ -701,6 +708,22 @@ class Speculator:
         if command.counts_lookups:
             self._reading.tally.add_lookups(*context.tally.lookups())
         return self._reading.tally.add_call(command, reply)
+
+    def _follow_links(self, command: Command, argv: list[bytes]) -> Reply:
+        """Execute a write as the calls of its `Links.follow`. Raises LeftShard."""
+        assert command.links is not None
+        assert command.links.follow is not None
+        tally = self._reading.tally
+        first = len(self._effects)
+        self._reading.tally = tally.fresh()  # only the write itself counts
+        try:
+            reply = command.links.follow(self.services.linked_calls(self), argv)
+        except CommandError as error:
+            reply = error.with_traceback(None)
+        finally:
+            self._reading.tally = tally
+        is_logged = any(effect.command is command for effect in self._effects[first:])
+        return reply if is_logged else tally.add_call(command, reply)
 
     def apply_blind_writes(self, command: Command, argv: list[bytes]) -> Reply:
         """As `write`, for a blind write. Raises CommandError if it does not fit in memory."""

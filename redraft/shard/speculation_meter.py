@@ -40,12 +40,22 @@ class Quota(Protocol):
 class SpeculationMeter:
     """The allocations of one batch. Without a quota, only the size of the log entry is limited."""
 
-    __slots__ = ("_check_at", "_effect_bytes", "_grown_bytes", "_pages", "_pages_ceiling", "_quota", "_unchecked_bytes")
+    __slots__ = (
+        "_batch",
+        "_check_at",
+        "_effect_bytes",
+        "_grown_bytes",
+        "_pages",
+        "_pages_ceiling",
+        "_quota",
+        "_unchecked_bytes",
+    )
 
     def __init__(self, quota: Quota | None, batch: Batch, pages: PageCache) -> None:
         self._pages, self._pages_ceiling = pages, max(pages.size_bytes, pages.ceiling_bytes)
         """Only changed pages, which cannot be unloaded, take the cache beyond this size."""
         self._quota = quota
+        self._batch = batch
         self._grown_bytes = batch.reserved_bytes
         self._effect_bytes = -batch.logged_bytes  # bytes sent by clients are not amplification
         self._check_at = UNCHECKED_BYTES
@@ -78,6 +88,8 @@ class SpeculationMeter:
         """Account for what a write is about to add to the keyspace. Raises CommandError."""
         if command.growth is not None:
             self.charge_bytes(command.growth.bytes_for(context, argv))
+            if command.links is not None and command.links.follow is None:
+                self._batch.note_links(command.links.gives_links(context, argv))
 
     def charge_bytes(self, size: int) -> None:
         """Account for memory that is about to be allocated. Raises CommandError."""

@@ -52,7 +52,7 @@ class Trial:
         if command.kind is Kind.DATA_READ:
             return speculator.read(command, argv), False
         before = len(self._effects)
-        reply = speculator.write(command, argv)
+        reply = speculator.write(command, argv, follows_links=False)
         return reply, command.internal or len(self._effects) > before
 
     def close(self) -> None:

@@ -44,6 +44,7 @@ from redraft.node.local_replica import LocalReplica
 from redraft.node.replica.access.lock_gate import Refusal
 from redraft.node.replica.memory.write_quota import Verdict
 from redraft.node.resources import NodeResources
+from redraft.node.scripts.linked_calls import speculative_form
 from redraft.node.sessions.batching import encode_returned
 from redraft.node.sessions.origin import SessionKind
 from redraft.node.sessions.session import Session
@@ -466,7 +467,7 @@ class Dispatcher:
             self._read_batcher.execute()  # a script may take long
             self._busy.caller = session.id  # other clients' commands may just have been dispatched
             self._recorder.feed_monitors(session, command, argv)  # before the commands that the script calls
-            if command.kind is READ and self._scripts.handover.is_enabled:
+            if command.kind is READ and (not session.segments or self._scripts.handover.is_enabled):
                 session.reply(self._scripts.handover.read(session, command, argv))
             else:
                 (self._write if command.kind is Kind.DATA_WRITE else self._read)(session, command, argv)
@@ -530,6 +531,8 @@ class Dispatcher:
         verdict = Verdict.LOG
         if command.growth is not None:
             verdict = self._quota.admit([(command, argv, session.database)], may_wait=bool(session.segments))
+            if verdict is Verdict.FOLLOW:
+                command = speculative_form(command)
         if verdict is Verdict.WAIT:
             return False
         self._access.write(session, command, [argv], is_metered=verdict is Verdict.TRY)

@@ -24,6 +24,7 @@ from redraft.node.dispatch.transaction_plan import Queued, TransactionPlan, data
 from redraft.node.local_replica import LocalReplica
 from redraft.node.replica.memory.write_quota import Verdict
 from redraft.node.resources import NodeResources
+from redraft.node.scripts.linked_calls import speculative_form
 from redraft.node.sessions.exec_undo import ConnectionState
 from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.resp.reply import NIL_ARRAY
@@ -166,7 +167,10 @@ class Transactions:
         is_metered = False
         if grows:
             calls = [(step.command, step.argv, step.database) for step in steps if step.command is not None]
-            is_metered = self._state.quota.admit(calls, may_wait=False) is Verdict.TRY
+            verdict = self._state.quota.admit(calls, may_wait=False)
+            is_metered = verdict is not Verdict.LOG
+            if verdict is Verdict.FOLLOW:
+                steps = [*map(_following_links, steps)]
         transaction = Transaction(steps, watched, until_ms, is_metered, may_leave_shard, watch_records=records)
         call = [b"EXEC"]
         if before is not None:
@@ -182,6 +186,14 @@ class Transactions:
         if before is not None and reply is not NO_REPLY:
             self._node.registry.exec_undo.end(session)
         return reply
+
+
+def _following_links(step: TransactionStep) -> TransactionStep:
+    """A step in the form in which it can follow links, if it is a write that may have to."""
+    command = step.command
+    if command is None or command.kind is not Kind.DATA_WRITE or command.links is None or command.links.follow is None:
+        return step
+    return step._replace(command=speculative_form(command))
 
 
 def _runs_before_data(command: Command) -> bool:

@@ -89,8 +89,10 @@ class Handover:
             action()
 
     def read(self, session: Session, command: Command | Transaction, argv: list[bytes]) -> Reply:
-        """Execute a read-only script, or a read-only transaction with one, if this `is_enabled`. Returns
-        the reply or NO_REPLY. If it must wait for an entry it is speculated, since a logged batch cannot be changed."""
+        """Execute a read-only script, or a read-only transaction with one. Returns the reply or NO_REPLY.
+
+        If it must wait for an entry and this `is_enabled`, it is speculated, since a logged batch cannot be changed.
+        A script enables this itself by calling a coordinated command."""
         if not session.segments:
             self._reader = session
             try:
@@ -104,6 +106,9 @@ class Handover:
             finally:
                 self._reader = None
                 self._reports = []
+        if not self.is_enabled:
+            replies = self._access.read([(session, 1)], command, [argv], session.database, session)
+            return replies[0] if replies else NO_REPLY
         if self._shard.raft.leader is None:
             return self._hand_over_read(session, command, argv)
         self._access.write(session, command, [argv])

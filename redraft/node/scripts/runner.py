@@ -38,6 +38,7 @@ from redraft.node.scripts.calls import (
     StaleCall,
     WritingCall,
 )
+from redraft.node.scripts.linked_calls import ShardLinkedCalls
 from redraft.node.scripts.policy import CallPolicy
 from redraft.node.scripts.sampled_call import with_sampling
 from redraft.node.scripts.sources import NO_SCRIPT, ScriptSources
@@ -353,6 +354,9 @@ class Scripts:
 
     def hand_over(self, batch: Batch, item: int, position: int) -> None:
         self.handover.withdraw(batch, item, position)
+
+    def linked_calls(self, speculator: Speculator) -> ShardLinkedCalls:
+        return ShardLinkedCalls(speculator, self.policy)
 
     @staticmethod
     def is_shared(owner: object) -> bool:

@@ -544,6 +544,8 @@ class ShardRouter:
         queued = session.multi or () if EXECUTES_QUEUE in command.traits else ()
         if command.is_coordinated or any(called_command.is_coordinated for called_command, _ in queued):
             return True
+        if command.links is not None and command.kind is Kind.DATA_READ and session.multi is None:
+            return True  # even a cluster-aware client cannot know where the links lead
         if not self._cross_shard.serves(session):
             return False
         if session.multi is not None or not STATE_DEPENDENT.isdisjoint(command.traits):

@@ -14,7 +14,7 @@ from math import ceil
 from typing import NamedTuple
 
 from redraft.commands import errors as command_errors
-from redraft.commands.command import Basis, Command, Kind, Reply
+from redraft.commands.command import ALLOCATES_NOTHING, Command, Kind, Reply
 from redraft.commands.lock_keys import Call, keys_of, observed_keys, pushed_keys
 from redraft.commands.traits import PICKS, PUBLISHES
 from redraft.error_codes import EARLIER_WRITE_FAILED, NO_LEADER, UNKNOWN_OUTCOME
@@ -96,12 +96,14 @@ class Unit(UnitState):
 
 
 def needs_speculation(command: Command, argv: list[bytes] | None = None) -> bool:
-    """Whether a data command's call, or any call, cannot be logged unseen: it is a script or coordinated, or may
-    allocate far more than its size."""
+    """Whether a data command's call, or any call, cannot be logged unseen: it is a script or coordinated, always
+    follows links, or may allocate far more than its size."""
     growth = command.growth
     if growth is not None and growth.paged is not None:
         return True
-    if growth is None or growth.basis is Basis.RELOCATION:
+    if growth is not None and command.links is not None and command.links.follow and command.links.keys is None:
+        return True
+    if growth is None or growth.basis in ALLOCATES_NOTHING:
         return command.has_inner_calls or command.is_coordinated
     return argv is None or growth.applies is None or growth.applies(argv)
 
@@ -291,7 +293,7 @@ class Pipeline(Operation):
         replies: list[Reply] = []
         earlier_effects = execution.keyless_effects
         for command, argv, database, answer in unit.steps:
-            if command.is_coordinated:
+            if command.is_coordinated or (command.links is not None and command.kind is Kind.DATA_READ):
                 self._continuations = self._continuations or Continuations(execution, self.session, self._continuing())
                 replies.append(self._continuations.run_step(execution, command, argv, database))
             elif answer is None:

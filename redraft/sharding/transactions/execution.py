@@ -10,6 +10,7 @@ from typing import NoReturn
 
 from redraft.commands.command import Command, Kind, Reply
 from redraft.commands.errors import DB_INDEX_OUT_OF_RANGE, READ_ONLY, is_read_only
+from redraft.commands.links import Links, needs_links
 from redraft.commands.lock_keys import keys_of
 from redraft.commands.replication import is_fenced
 from redraft.commands.tally import Tally
@@ -28,6 +29,7 @@ from redraft.sharding.transactions.collaborators import ClientDialect
 from redraft.sharding.transactions.databases import highest_database, known_databases
 from redraft.sharding.transactions.footprint import keys_by_shard, shards_of
 from redraft.sharding.transactions.multikey.dispatch import execute_spanning
+from redraft.sharding.transactions.multikey.linked import follow_links
 from redraft.sharding.transactions.prediction.calls import Continuing, RunAborted, ShardCalls
 from redraft.sharding.transactions.prediction.coverage import Coverage, Discovered
 from redraft.sharding.transactions.prediction.remote_shard import RemoteShard
@@ -339,12 +341,31 @@ class Execution:
                 return self._execute_script(command, argv, database)
             if self._is_fenced and self._refuses_script(command):
                 return CommandError(READ_ONLY)
+            if command.links is not None and command.links.follow is not None and command.kind is Kind.DATA_WRITE:
+                return self._execute_linked(command, command.links, argv, database)
             shards = shards_of(self._slot_map, command, argv)
             if len(shards) > 1 or command.is_coordinated:
                 if self._is_in_script:
                     self._require_all(shards, keys_of([(command, argv, database)]))
                 return self._execute_spanning(command, argv, database)
             return self.call(shards[0] if shards else min(self._grants), database, argv)
+        except CommandError as error:
+            return error.with_traceback(None)
+
+    def _execute_linked(self, command: Command, links: Links, argv: list[bytes], database: int) -> Reply:
+        """Execute a write that may have to follow links. If it can, it uses `follow` from the start. Its calls then
+        depend less on the replies, which saves probes."""
+        if links.is_last_resort and not needs_links(reply := self.execute_unnamed(command, argv, database)):
+            return reply
+        return follow_links(self, command, argv, database)
+
+    def execute_unnamed(self, command: Command, argv: list[bytes], database: int) -> Reply:
+        shards = shards_of(self._slot_map, command, argv)
+        self._require_all(shards, keys_of([(command, argv, database)]))
+        try:
+            if len(shards) > 1:
+                return self._execute_spanning(command, argv, database)
+            return self.call(shards[0], database, argv, is_counted=False)
         except CommandError as error:
             return error.with_traceback(None)
 
@@ -391,16 +412,21 @@ class Execution:
         try:
             reply = execute_spanning(self, command, argv, database)
         except CommandError:
-            found = [self._call(self.shard_of(key), database, [b"EXISTS", key])[0] for key in command.looked_up(argv)]
-            outer.add_lookups(found.count(1), found.count(0))
+            self._count_lookups(outer, command, argv, database)
             raise
         finally:
             self.tally = outer
             self._spanning = None
         if isinstance(reply, CommandError):  # an evaluation returns the error inside a successful call's reply
             self._refuse_missing_database(reply, command, argv, database)
+        if command.links is not None:  # its internal calls count nothing
+            self._count_lookups(outer, command, argv, database)
         outer.add_lookups(*parts.lookups())
         return reply
+
+    def _count_lookups(self, tally: Tally, command: Command, argv: list[bytes], database: int) -> None:
+        found = [self._call(self.shard_of(key), database, [b"EXISTS", key])[0] for key in command.looked_up(argv)]
+        tally.add_lookups(found.count(1), found.count(0))
 
     def refuse_unit(self, text: str) -> NoReturn:
         raise _Refused(text)

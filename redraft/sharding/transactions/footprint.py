@@ -16,7 +16,7 @@ from redraft.slots import key_slot, slots_of
 def shards_of(slot_map: SlotMap, command: Command, argv: list[bytes]) -> Sequence[int]:
     """The distinct shard indexes of a data command; empty if any shard can answer it. A frozen slot counts for its
     last owner, whose lock is unusable until the migration is decided."""
-    if command.first_key == command.last_key > 0 and command.find_keys is None:
+    if command.uses_one_slot:
         return (slot_map.owners[key_slot(argv[command.first_key])],)
     try:
         if spans_all_shards(command) or (command.may_cross_slots is not None and command.may_cross_slots(argv)):

@@ -19,6 +19,7 @@ from operator import attrgetter
 import msgspec
 from xxhash import xxh3_64_digest
 
+from redraft.commands.unfinished import finished
 from redraft.features.standby.stream.records import Page, Record
 from redraft.keyspace.replication import ANY_TERM, WITHOUT_SLOTS, Point
 from redraft.node.base.coroutines import Future, Task, in_steps
@@ -27,7 +28,6 @@ from redraft.node.base.state import ShardState
 from redraft.node.connections import NodeConnections
 from redraft.node.replica.flush.log_retention import PINNED_DIVISOR, RETAINED_DIVISOR
 from redraft.node.replica.flush.storage import DerivedFiles
-from redraft.shard.encoding_steps import finished
 
 log = logging.getLogger("redraft.replication")
 

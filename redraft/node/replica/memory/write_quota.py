@@ -18,13 +18,14 @@ import enum
 from collections.abc import Iterable
 
 from redraft.commands import errors
-from redraft.commands.command import UNCHECKED_PAGED_BYTES, Basis, Command, RefusedWriteError
+from redraft.commands.command import UNCHECKED_PAGED_BYTES, Basis, Command, Kind, RefusedWriteError
 from redraft.commands.context import Context
 from redraft.commands.lock_keys import keys_of
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.waiters import DbKey
+from redraft.node.replica.access.link_check import LinkCheck
 from redraft.node.replica.memory.memory_quota import MAX_GROWTH, MemoryQuota
 from redraft.node.sessions.memory_limits import MemoryLimits
 from redraft.shard.shard import Shard
@@ -45,6 +46,8 @@ class Verdict(enum.Enum):
     LOG = enum.auto()
     WAIT = enum.auto()
     TRY = enum.auto()
+    FOLLOW = enum.auto()
+    """Like `TRY`, and some may have to follow links (`commands.links`)."""
 
 
 class WriteQuota:
@@ -55,6 +58,7 @@ class WriteQuota:
         self._limits = limits
         self._memory_quota = memory_quota
         self._shard = shard
+        self.link_check = LinkCheck(shard)
         self._empty: Context | None = None
 
     def admit(self, calls: Iterable[Call], *, may_wait: bool) -> Verdict:
@@ -76,8 +80,13 @@ class WriteQuota:
         is_known = True
         is_relocating = False
         is_redirecting = False
+        follows_links = False
+        has_script = False
         for command, argv, database in calls:
             growth = command.growth
+            if command.links is not None and command.kind is Kind.DATA_WRITE:
+                follows_links |= self.link_check.admit(command.links, argv, database, batch, has_script=has_script)
+            has_script = has_script or command.is_speculative
             if growth is not None and growth.paged is not None:
                 is_known = is_known and (not redirects or growth.is_bounded(argv))
                 held = growth.paged_bytes(self._context(database), argv)
@@ -118,11 +127,11 @@ class WriteQuota:
         batch.inflow_bytes += added
         if self._settings.maxmemory:
             self._memory_quota.remaining_bytes -= added // MAX_GROWTH
-        if fits and is_known:
+        if fits and is_known and not follows_links:
             batch.reserved_bytes += size
             return Verdict.LOG
         batch.expected_bytes += size
-        return Verdict.TRY
+        return Verdict.FOLLOW if follows_links else Verdict.TRY
 
     def admit_blocking(self, command: Command, argv: list[bytes], database: int) -> CommandError | None:
         """Admit a write that may block, or return its refusal. Such a write cannot be executed speculatively."""

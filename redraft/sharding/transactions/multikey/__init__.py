@@ -7,6 +7,7 @@ with `dispatch.py`, which chooses one of these strategies. A new command needs n
 |---|---|
 | `fan_out` | Each shard executes its own part, as for MSET and DEL |
 | `elements`, `streams` | Pops, moves and stream reads become single-key commands |
+| `linked` | A command that follows links between values makes its own calls (`commands.links`) |
 | `evaluation`, `shard_reads`, `scratch` | By default, one shard runs the handler on copies of the other keys |
 
 `effects` divides the writes that a standby receives among its shards.

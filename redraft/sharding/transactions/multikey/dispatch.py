@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from redraft.commands.command import Command, Reply
-from redraft.sharding.transactions.multikey import elements, evaluation, fan_out, streams
+from redraft.commands.command import Command, Kind, Reply
+from redraft.sharding.transactions.multikey import elements, evaluation, fan_out, linked, streams
 from redraft.sharding.transactions.prediction.calls import ShardCalls
 from redraft.sharding.transactions.splitting import is_splittable
 
@@ -28,6 +28,8 @@ _STRATEGIES: dict[str, Strategy] = {
 
 def execute_spanning(calls: ShardCalls, command: Command, argv: list[bytes], database: int) -> Reply:
     """Execute a data command that uses several shards, without blocking. An error is returned or raised."""
+    if command.links is not None and command.kind is Kind.DATA_READ:
+        return linked.follow_links(calls, command, argv, database)
     if command.is_coordinated:
         assert command.handler is not None
         return command.handler((calls, command, database), argv)

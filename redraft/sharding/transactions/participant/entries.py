@@ -66,10 +66,11 @@ def admit(
     if not shard_ctx.shard.admit_entry(logged_bytes):
         calls = calls_of(node.table, submit.sections)
         return None if calls and all(is_state_change(argv) for _, argv, _ in calls) else NO_DISK
-    if node.memory.guard.limits_pages:
+    link_check = shard_ctx.quota.link_check
+    if node.memory.guard.limits_pages or link_check.is_needed():
         speculated = calls_of(node.table, [section for section in submit.sections if not section.protocol])
         direct = calls_of(node.table, [section for section in submit.sections if section.protocol])
-        if not shard_ctx.quota.fits_unseen(speculated, direct):
+        if not shard_ctx.quota.fits_unseen(speculated, direct) or link_check.any_may_follow(speculated, direct):
             return NEEDS_SPECULATION
     if submit.was_speculated:
         return shard_ctx.quota.admit_commit(branch, calls_of(node.table, submit.sections))

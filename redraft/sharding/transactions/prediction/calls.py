@@ -114,6 +114,9 @@ class ShardCalls(Protocol):
     def execute(self, command: Command, argv: list[bytes], database: int) -> Reply:
         """Like `call`, for any data command or script with a valid arity, wherever its keys are."""
 
+    def execute_unnamed(self, command: Command, argv: list[bytes], database: int) -> Reply:
+        """Like `execute`, for a call whose keys may not be locked yet. It follows no links (`commands.links`)."""
+
     def refuse_unit(self, text: str) -> NoReturn:
         """Fail the whole current unit with an error, leaving nothing written. Raises RunAborted."""
 

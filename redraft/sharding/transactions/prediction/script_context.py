@@ -135,7 +135,7 @@ class CrossShardContext:
         shards = shards_of(self._slot_map, command, argv)
         self.shards.update(shards)
         self._scans.note_call(command, argv, self.database)
-        if len(shards) == 1 and not command.is_coordinated:
+        if len(shards) == 1 and not command.is_coordinated and command.links is None:
             reply = self.expected.note_reply(self.calls.call(shards[0], self.database, argv))
         elif SCANS in command.traits:
             reply = self._scans.scan(command, argv, self.database, self.type_of)

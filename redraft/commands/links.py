@@ -1,0 +1,80 @@
+"""Commands that follow the links between values (`values.linked`), and so use keys that they do not name.
+
+Which keys those are depends on the data, and they may be in other shards. Routing, locks and WATCH can therefore not
+allow for them in advance. Such a command declares `links=`, with a function `follow` that executes a call as several
+that do name their keys. It runs like a script: speculatively, and at a coordinator if it needs another shard.
+
+A **write** is logged as usual while its keys have no links, which is the common case:
+
+1. Its handler raises `NEEDS_LINKS` if it would have to use another key, before it changes anything.
+2. The leader does not log a call that might fail in this way (`node.replica.access.link_check`). It executes the call
+   speculatively instead, and answers that error by `follow` (`node.scripts.linked_calls`).
+
+A **read** is routed by `may_cross_slots`, or is `coordinated`. Its `follow` runs at the coordinator, which has locked
+all shards (`sharding.transactions.multikey.linked`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from redraft.commands.unfinished import Steps
+from redraft.errors import CommandError
+
+NEEDS_LINKS = "TRYAGAIN the key has just been linked to another one, and nothing was changed"
+
+
+class LinkedCalls(Protocol):
+    """What the `follow` of a write can do. A run may be repeated, so it must be deterministic."""
+
+    @property
+    def is_predicting(self) -> bool:
+        """Whether the replies so far may be wrong, and of any type. The run will then be repeated."""
+
+    def call(self, argv: list[bytes]) -> Any:
+        """Execute a data command in the selected database, without following its links. Returns its reply or error."""
+
+
+class LinkedReads(LinkedCalls, Protocol):
+    """What the `follow` of a read can do."""
+
+    def call_shards(self, argv_for: Callable[[bool], list[bytes]], key: bytes | None = None) -> list[Any]:
+        """Execute an internal read without keys in every shard, or only in that of a key. `argv_for` is told whether
+        the reply may be `Unfinished`."""
+
+    def may_read(self, key: bytes) -> bool:
+        """Whether the client's user may read a key."""
+
+    def postpone(self) -> None:
+        """Give up the locks, and run again after a while. Never returns."""
+
+    def finish(self, steps_for: Callable[[int], Steps]) -> Any:
+        """Return the reply that some steps compute. They run in time slices and without locks if they can. In that
+        case `steps_for` is given the protocol in which they may encode the reply, and otherwise 0."""
+
+
+def _no_keys(_context: Any, _argv: list[bytes]) -> list[bytes] | None:
+    return []
+
+
+@dataclass(frozen=True, kw_only=True)
+class Links:
+    """How a command deals with links. A write that has this must also have a `growth`, if only `growth.LINKS`."""
+
+    follow: Callable[[Any, list[bytes]], Any] | None = None
+    """Takes `LinkedCalls` or `LinkedReads` and a call, and returns the reply. May raise CommandError."""
+    keys: slice | None = None
+    """The arguments that name the keys whose links a write follows. None if it always needs `follow`."""
+    concerns: Callable[[object], bool] = lambda _: True
+    """Whether a write may need `follow` if one of those keys has a certain value."""
+    is_last_resort: bool = False
+    """Whether to use `follow` only on evidence of links, because the command also serves types that have none."""
+    gives_links: Callable[[Any, list[bytes]], list[bytes] | None] = _no_keys
+    """Takes a `Context` and a call. Returns the keys to which the write may give links; None for any key."""
+
+
+def needs_links(reply: object) -> bool:
+    """Whether a reply is the error `NEEDS_LINKS`."""
+    return isinstance(reply, CommandError) and reply.text == NEEDS_LINKS

@@ -1,0 +1,103 @@
+"""Updates a source's rules after a write, and works out what that changes in their destinations.
+
+Nothing here touches a destination. The changes are calls for `linking`, each of which names one.
+"""
+
+from __future__ import annotations
+
+from redraft.datatypes.timeseries import linking
+from redraft.datatypes.timeseries.chunks import MAX_MS, Sample
+from redraft.datatypes.timeseries.rules import NO_TIME, Aggregator, Rule
+from redraft.datatypes.timeseries.series import Header, Series
+
+Changes = list[list[bytes]]
+
+_ZERO_IF_EMPTY = (Aggregator.SUM, Aggregator.COUNT, Aggregator.COUNTNAN)
+
+
+def changes_destinations(header: Header, time_ms: int) -> bool:
+    """Whether a sample with a timestamp may close a bucket, or change a closed one."""
+    last = header.last()
+    if last is not None and time_ms <= last[0]:
+        return any(time_ms < rule.start_of(last[0]) for rule in header.rules)
+    return any(NO_TIME < rule.open_ms < rule.start_of(time_ms) for rule in header.rules)
+
+
+def on_appended(header: Header, sample: Sample) -> Changes:
+    """Account for a sample that follows all others."""
+    changes = []
+    rules = []
+    for old in header.rules:
+        rule = old
+        if (start_ms := old.start_of(sample[0])) > old.open_ms:
+            if old.has_value():
+                changes.append(linking.put_call(linking.CLOSE, old, header.key, old.value(sample)))
+            summary = old.summary
+            rule = old.opened(start_ms, None if summary.last_ms == NO_TIME else (summary.last_ms, summary.last))
+        rules.append(rule.extended([sample[0]], [sample[1]]))
+    header.rules = tuple(rules)
+    return changes
+
+
+def on_upserted(series: Series, time_ms: int) -> Changes:
+    """Account for a sample that was inserted before the last one, or has replaced one."""
+    header = series.header
+    last = header.last()
+    assert last is not None
+    changes = []
+    rules = []
+    for rule in header.rules:
+        bucket = _recomputed(series, rule, time_ms)
+        if time_ms >= rule.start_of(last[0]):
+            rules.append(bucket)
+        else:
+            rules.append(rule)
+            changes += [_update(series, bucket)] if bucket.has_value() else []
+    header.rules = tuple(rules)
+    return changes
+
+
+def on_deleted(series: Series, from_ms: int, to_ms: int) -> Changes:
+    """Account for the deletion of a range. If that has emptied the open bucket, an earlier one is opened again."""
+    header = series.header
+    last = header.last()
+    changes = []
+    rules = []
+    for rule in header.rules:
+        open_ms = 0 if last is None else rule.start_of(last[0])
+        if to_ms >= open_ms:
+            rules.append(rule.opened(NO_TIME, None) if last is None else _recomputed(series, rule, open_ms))
+        else:
+            rules.append(rule)
+        first_ms = min(open_ms, rule.start_of(from_ms))
+        final_ms = rule.start_of(to_ms)
+        changes.append(linking.erase_call(rule, header.key, first_ms, final_ms))
+        buckets = [_recomputed(series, rule, start) for start in sorted({first_ms, final_ms}) if start < open_ms]
+        changes += [_update(series, bucket) for bucket in buckets if bucket.has_value()]
+    header.rules = tuple(rules)
+    return changes
+
+
+def _recomputed(series: Series, rule: Rule, time_ms: int) -> Rule:
+    """A rule whose open bucket is that of a timestamp, with all its samples that the series retains."""
+    start_ms = rule.start_of(time_ms)
+    bucket = rule.opened(start_ms, series.number_before(start_ms) if rule.aggregator is Aggregator.TWA else None)
+    for times, values in series.samples(
+        max(start_ms, series.header.retained_from_ms()), min(MAX_MS, rule.end_of(time_ms) - 1)
+    ):
+        bucket = bucket.extended(times, values)
+    return bucket
+
+
+def _update(series: Series, bucket: Rule) -> list[bytes]:
+    is_weighted = bucket.aggregator is Aggregator.TWA
+    following = series.number_after(bucket.end_of(bucket.open_ms) - 1) if is_weighted else None
+    return linking.put_call(linking.UPDATE, bucket, series.header.key, bucket.value(following))
+
+
+def latest_sample(source: Header, destination: bytes) -> Sample | None:
+    """What the open bucket of a source's rule would add to its destination now."""
+    rule = source.rule_for(destination)
+    if rule is None or rule.open_ms == NO_TIME or not (rule.has_value() or rule.aggregator in _ZERO_IF_EMPTY):
+        return None
+    return rule.open_ms, rule.value()

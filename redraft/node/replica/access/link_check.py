@@ -1,0 +1,82 @@
+"""Finds the writes that may have to follow links (`commands.links`), and so cannot be logged as they are.
+
+A key may have links when a write is applied if it has some now, or if an unapplied write may give it some. Each batch
+therefore collects the keys to which it may do that (`Batch.linked`). A false alarm costs only a speculative execution.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from redraft.commands.command import Command, Kind
+from redraft.commands.context import Context
+from redraft.commands.links import Links
+from redraft.commands.lock_keys import Call
+from redraft.errors import CommandError
+from redraft.shard.batch import Batch
+from redraft.shard.shard import Shard
+
+
+class LinkCheck:
+    """Checks the writes of one shard."""
+
+    def __init__(self, shard: Shard) -> None:
+        self._shard = shard
+
+    def admit(self, links: Links, argv: list[bytes], database: int, batch: Batch, *, has_script: bool = False) -> bool:
+        """Note a write that joins a batch. Returns whether it may have to follow links. `has_script` says that a script
+        precedes it in its transaction."""
+        context = self._shard.executor.read_context
+        if database >= context.keyspace.limit:
+            return False
+        context.select(database)
+        may_follow = links.follow is not None and (
+            (has_script and not links.is_last_resort) or self._may_follow(links, argv, context, batch)
+        )
+        if may_follow or links.follow is None:
+            batch.note_links(links.gives_links(context, argv))
+        return may_follow
+
+    def is_needed(self) -> bool:
+        """Whether the shard has any value of a type with links."""
+        for database in self._shard.keyspace.databases.values():  # noqa: SIM110 - a generator would cost more calls
+            if database.footprint.catalog:
+                return True
+        return False
+
+    def any_may_follow(self, speculated: Iterable[Call], direct: Iterable[Call]) -> bool:
+        """Whether any of the `direct` calls of a transaction's part may have to follow links, behind its others."""
+        batch = Batch()
+        self._note_all(batch, speculated)
+        return any(
+            self.admit(command.links, argv, database, batch)
+            for command, argv, database in direct
+            if command.links is not None and command.kind is Kind.DATA_WRITE
+        )
+
+    def _may_follow(self, links: Links, argv: list[bytes], context: Context, own: Batch) -> bool:
+        if links.keys is None:
+            return True
+        keys = argv[links.keys]
+        catalog = context.db.footprint.catalog
+        try:
+            for key in keys:
+                if key in catalog and links.concerns(context.db.peek(key)):
+                    return True
+        except CommandError:  # the value is unreadable, which the write will report
+            return True
+        for batch in (*self._shard.unapplied(), own):
+            if batch.is_exclusive and batch.linked is None:
+                batch.linked = set()
+                self._note_all(batch, [call for run in batch.items for call in run.calls()])
+            if batch.linked and not batch.linked.isdisjoint([*keys, None]):
+                return True
+            is_unknown = batch.is_abandoned or (batch.redirects and batch.speculative)
+            if is_unknown and not links.is_last_resort:
+                return True
+        return False
+
+    def _note_all(self, batch: Batch, calls: Iterable[tuple[Command, list[bytes], int]]) -> None:
+        for command, argv, _ in calls:
+            if command.links is not None:
+                batch.note_links(command.links.gives_links(self._shard.executor.read_context, argv))
