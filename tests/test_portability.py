@@ -79,6 +79,7 @@ REVIEWED = {
         "values/long_double.py": "**", "datatypes/probabilistic/rdb_forms/cuckoo.py": "**",
     },
     "CRC-32, the calendar, and a method of bytes": {
+        "datatypes/timeseries/linking.py": "zlib",
         "keyspace/scan_index.py": "zlib", "features/search/engine/reducers.py": "zlib", "values/scan_order.py": "zlib",
         "features/search/engine/functions.py": "calendar datetime", "features/search/engine/unicode.py": ".isalpha",
     },
@@ -107,6 +108,7 @@ REVIEWED = {
         "features/search/engine/execution/excerpts.py": "numpy",
         "features/search/engine/execution/proximity.py": "numpy",
         **{f"datatypes/probabilistic/{each}.py": "numpy" for each in ("count_min", "cuckoo_compaction")},
+        **{f"datatypes/timeseries/{each}.py": "numpy" for each in ("aggregation", "columns", "gorilla", "ranges")},
         "features/search/engine/index/layouts.py": "numpy",
         "features/search/engine/execution/expansions.py": "numpy rapidfuzz",
     },

@@ -31,7 +31,7 @@ DATA_COMMANDS_BY_RELEASE = {"07d0ed81": 320}
 GROUPS = {
     "bitmap", "cluster", "connection", "generic", "geo", "hash", "hyperloglog", "list", "pubsub", "scripting", "server",
     "sentinel", "set", "sorted-set", "stream", "string", "transactions", "json", "search",
-    "bf", "cf", "cms", "topk", "tdigest", "vector_set",
+    "bf", "cf", "cms", "topk", "tdigest", "timeseries", "vector_set",
 }  # fmt: skip
 
 EVERY = [each for declared in TABLE for each in (declared, *declared.subcommands.values())]
@@ -126,12 +126,14 @@ INTERNAL = (
     "receipt", "seal", "unseal", "give", "receive", "bulk", "bring", "own", "decline", "clear", "settle",
     "generations", "usage", "prepare", "commit", "abort", "store", "wait-add", "wait-remove", "wait-retry",
     "wait-share", "apply", "adopt",
+    "series",
     "pin-script", "clear-library", "reap-from", "reap-unlocked", "index", "expect-indexes", "drop-index", "alias",
 )  # fmt: skip
 INTERNAL_READS = (
     "wait-place",
     "wait-skips", "has-script", "get-script", "get-functions", "get-receipt", "fetch", "locate", "evaluate", "draw",
     "check-read", "search", "replication-state", "records", "portion",
+    "series-head", "series-query",
 )  # fmt: skip
 
 
@@ -153,7 +155,7 @@ def test_a_write_that_redis_lacks_declares_its_events() -> None:
 def test_writes_declare_their_keys_unless_listed_as_exceptions() -> None:
     """Routing and WATCH use key positions. Only whole-database writes and scripts may have none."""
     writes = [each for each in EVERY if each.kind is Kind.DATA_WRITE and SPECULATIVE not in each.traits]
-    with_keys = ("evict", "store", "adopt", "wait-remove", "wait-retry")
+    with_keys = ("evict", "store", "adopt", "wait-remove", "wait-retry", "series")
     internal = {f"redraft|{name}" for name in INTERNAL if name not in with_keys}
     keyless = {"flushall", "flushdb", "swapdb", "ft.create", "ft.dropindex", *internal}
     keyless |= {"ft.alter", "ft.aliasadd", "ft.aliasupdate", "ft.aliasdel"}

@@ -127,7 +127,7 @@ def test_unsupported_tls_features_may_only_be_turned_off(name: str, off: str, on
         Settings(**{name: on})
 
 
-@pytest.mark.parametrize("name", ["@array", "@timeseries", "@bloom", "@tdigest", "ts.get"])
+@pytest.mark.parametrize("name", ["@array", "arget", "ts.read"])
 def test_rules_may_name_what_only_redis_8_has(tmp_path: Path, name: str) -> None:
     (user,) = configured_users(load(tmp_path, "aclfile", f"app on +{name}"), TABLE).values()
     assert user.describe() == f"on resetchannels -@all +{name}".encode()

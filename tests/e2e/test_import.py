@@ -90,7 +90,7 @@ def test_command_replay_survives_a_node_failure(tmp_path: Path, monkeypatch: pyt
         rounds += [pack((b"RPUSH", b"list:%d" % (counter % 50), b"%d" % number)) for counter in range(50)]
         rounds.append(MULTI + pack((b"INCR", b"both:1")) + pack((b"INCR", b"both:2")) + EXEC)
     rounds += [pack((b"MSET", b"x", b"1", b"y", b"2", b"z", b"3")), pack((b"DEL", b"x", b"z", b"none"))]
-    rounds += [pack((b"RENAME", b"y", b"x")), pack((b"TS.ADD", b"j", b"1", b"1"))]
+    rounds += [pack((b"RENAME", b"y", b"x")), pack((b"ARSET", b"j", b"1", b"1"))]
     (tmp_path / "appendonly.aof").write_bytes(b"".join(rounds))
     cluster = RealCluster(tmp_path)
     send = ReplayPipeline.send
@@ -112,7 +112,7 @@ def test_command_replay_survives_a_node_failure(tmp_path: Path, monkeypatch: pyt
         assert cluster.servers[2].process.poll() is not None
         assert status == 4
         assert "RENAME" not in out
-        assert '"TS.ADD" "j" "1" …: ERR unknown command \'TS.ADD\'' in out
+        assert '"ARSET" "j" "1" …: ERR unknown command \'ARSET\'' in out
         client = cluster.client(1)
         assert client.mget([f"n:{counter}" for counter in range(COUNTERS)]) == [b"%d" % ROUNDS] * COUNTERS
         assert client.mget("both:1", "both:2", "x", "y", "z") == [b"%d" % ROUNDS] * 2 + [b"2", None, None]

@@ -21,7 +21,9 @@ from redraft.datatypes.vectorset import vector_set
 from support.complexity_rows import LINEAR, LOGARITHMIC, QUADRATIC, WITHOUT_THE_VALUE
 from support.complexity_subjects import SIZES, SUBJECTS, Cost, Row, SingleNode, Subject
 
-WITH_PAGES = "keys", "strings", "lists", "hashes", "sets", "sorted sets", "streams", "sketches", "vector sets"
+WITH_PAGES = (
+    "keys", "strings", "lists", "hashes", "sets", "sorted sets", "streams", "sketches", "time series", "vector sets",
+)  # fmt: skip
 SLACK = Cost(lines=700, peak_bytes=12_000, page_reads=4)
 """For deeper trees and splits. A line for each of the groups or a pointer for each of the members exceeds it."""
 PAGE_READ = Cost(lines=200, peak_bytes=4000, page_reads=1)

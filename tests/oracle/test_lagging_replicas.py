@@ -131,7 +131,7 @@ def test_every_write_has_the_same_result(replica, group, seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("group", ["bf", "cf", "cms"])
+@pytest.mark.parametrize("group", ["bf", "cf", "cms", "timeseries"])
 def test_a_replica_with_the_modules_has_the_same_filters(tmp_path, group):
     """Redis's top-k is random, and saving changes its t-digests."""
     with ExitStack() as stack:

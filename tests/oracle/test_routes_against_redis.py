@@ -11,9 +11,9 @@ from random import Random
 
 import pytest
 
-from oracle import conditional_commands, hash_expiry_commands, redis_8_10_commands
+from oracle import conditional_commands, hash_expiry_commands, redis_8_10_commands, timeseries_commands
 from oracle.commands import Command, slipping, with_times_apart
-from oracle.comparing import Allowances, Typed, only_shape, unordered, unordered_deeply
+from oracle.comparing import Allowances, Typed, assert_alike, only_shape, unordered, unordered_deeply
 from oracle.drawing import draw
 from oracle.families import FAMILIES, PLAIN
 from oracle.routes import (
@@ -198,6 +198,27 @@ def test_the_calls_of_redis_8_10_mean_the_same_at_every_node(layout: str, route:
         assert (ours.replies, ours.events, ours.counts) == (single.replies, single.events, single.counts), calls
         if all(call[0].lower() != b"xreadgroup" for call in calls):  # see docs/compatibility.md
             assert ours.lookups == single.lookups, calls
+
+
+@cache
+def _time_series_calls(route: Route) -> tuple[list[list[Command]], list[Observation]]:
+    """Like `_newest_calls`. `test_timeseries_against_redis.py` compares the single node with Redis's module."""
+    random = Random(route.__name__)
+    groups = [lines(*[f"TS.CREATE {key} LABELS a 1" for key in ("ts1", "ts2", "ts3", "w1", "w2")])]
+    groups.append(lines("TS.CREATERULE ts1 ts2 AGGREGATION sum 10", "TS.CREATERULE w1 w2 AGGREGATION twa 7"))
+    groups += [[draw(timeseries_commands.command, random) for _ in range(8)] for _ in range(tries(12))]
+    return groups, observe_fleet(*cluster("1 shard, leader"), route, groups)
+
+
+@pytest.mark.slow(quick_cases=5)
+@pytest.mark.parametrize("route", DIRECT_ROUTES + SCRIPT_ROUTES)
+@pytest.mark.parametrize("layout", [*LAYOUTS][1:])
+def test_the_calls_of_time_series_mean_the_same_at_every_node(layout: str, route: Route) -> None:
+    groups, expected = _time_series_calls(route)
+    for calls, ours, single in zip(groups, observe_fleet(*cluster(layout), route, groups), expected, strict=True):
+        assert (ours.events, ours.counts, ours.lookups) == (single.events, single.counts, single.lookups), calls
+        for call, *replies in zip(calls, ours.replies, single.replies, strict=True):
+            assert_alike(repr(call), call, *replies, {b"ts.info": timeseries_commands.without_sizes})
 
 
 @pytest.mark.slow

@@ -46,6 +46,11 @@ def data(size: int) -> Iterator[tuple[object, ...]]:
     yield "JSON.SET", "object", "$", json.dumps(dict.fromkeys(members, 1))
     yield "BF.INSERT", "bloom", "CAPACITY", 400 * size, "ERROR", 0.25, "ITEMS", *members[:50]
     yield "CF.INSERT", "cuckoo", "CAPACITY", 200 * size, "ITEMS", *members[:200]
+    yield "TS.CREATE", "series", "CHUNK_SIZE", 256, "DUPLICATE_POLICY", "LAST", "LABELS", "name", "large"
+    yield "TS.MADD", *[word for each in range(size // 16 * 64 + 1) for word in ("series", 10 * each, each % 1000 / 7)]
+    yield from [("TS.ADD", f"series:{each}", 1, 1, "LABELS", "all", 1, "name", each) for each in range(size // 4)]
+    yield "TS.CREATERULE", "series:1", "series:2", "AGGREGATION", "avg", 1
+    yield "TS.QUERYINDEX", "name=1"
     yield "CMS.INITBYDIM", "sketch", 50 * size, 2
     yield "TOPK.RESERVE", "top", 5, 25 * size, 2, 0.9
     yield "TDIGEST.CREATE", "digest", "COMPRESSION", 2
@@ -163,6 +168,14 @@ _JSON = """JSON.SET array $.n {i} | JSON.SET object $.new{i} 1 | JSON.MSET array
     | JSON.DEBUG MEMORY array $.n | JSON.NUMINCRBY array $.n 1 | JSON.NUMMULTBY array $.n 2
     | JSON.NUMPOWBY array $.n 1 | JSON.TOGGLE array $.b | JSON.STRAPPEND array $.s '"x"' | JSON.CLEAR array $.few
     | JSON.ARRAPPEND array $.all 1 | JSON.ARRPOP array $.all"""
+_TIME_SERIES = """TS.CREATE ts{run} LABELS a b | TS.ALTER series RETENTION 0 | TS.ADD series:9 9000{run} 1
+    | TS.ADD series 1{i}5 1 | TS.MADD series 2{i}5 1 series:3 9{run} 1 | TS.INCRBY series:4 1 | TS.DECRBY series:5 1
+    | TS.DEL series 1{i}0 1{i}9 | TS.GET series | TS.GET series:2 LATEST | TS.INFO series | TS.ADD series:1 9{run} 1
+    | TS.RANGE series 500 600 | TS.REVRANGE series - + COUNT 3 | TS.RANGE series - + COUNT 2 AGGREGATION avg 50
+    | [TS.CREATERULE series series:6 AGGREGATION sum 9] ; TS.DELETERULE series series:6
+    | TS.CREATERULE series series:6 AGGREGATION sum 9 ; TS.DELETERULE series series:6
+    | TS.QUERYINDEX all=1 name=7 | TS.MGET FILTER name=(7,large) | TS.MRANGE 500 600 FILTER name=large
+    | TS.MREVRANGE - + COUNT 1 FILTER name=large | REDRAFT LOAD-SERIES series:8 1234567812345678"""
 _SKETCHES = """BF.RESERVE bf{run} 0.1 9 | BF.ADD bloom {i} | BF.MADD bloom a{i} b{i} | BF.INSERT bloom ITEMS c{i}
     | BF.EXISTS bloom m1 | BF.MEXISTS bloom m1 x | BF.CARD bloom | BF.INFO bloom | BF.DEBUG bloom | BF.SCANDUMP bloom 0
     | BF.LOADCHUNK bloom 9 {i} | CF.RESERVE cf{run} 9 | CF.ADD cuckoo {i} | CF.ADDNX cuckoo a{i} | CF.DEL cuckoo m{i}
@@ -255,6 +268,7 @@ _INTERNAL = (
     | REDRAFT APPLY -1 {staging} '' ; REDRAFT APPLY -1 {staging} {staged} ; REDRAFT ADOPT made made rename_to
     | REDRAFT REPLICATION-STATE | REDRAFT RECORDS few | REDRAFT APPLY -1 {replication} {effects}
     | REDRAFT LOCATE hash | REDRAFT DRAW | REDRAFT EVALUATE {inputs} SINTERSTORE made set few
+    | REDRAFT SERIES-HEAD series | REDRAFT SERIES series TS.ADD 9000{run}0000 1 | REDRAFT SERIES-QUERY {series_query}
     | REDRAFT CHECK-READ XREADGROUP GROUP g c STREAMS groups > | REDRAFT SEARCH {search}
     | REDRAFT PREPARE {header} entry ; REDRAFT ABORT | REDRAFT GENERATIONS 9{i}
     | [REDRAFT WAIT-SHARE {i} 0 1 BLPOP list 0] ; REDRAFT WAIT-REMOVE {i} DONE list"""
@@ -304,6 +318,7 @@ LOGARITHMIC = {
     "vector sets": _VECTOR_SETS,
     "server": _SERVER, "cluster": _CLUSTER, "membership": _MEMBERSHIP, "placement": _PLACEMENT,
     "sketches": _SKETCHES,
+    "time series": _TIME_SERIES,
     "internal": _INTERNAL, "busy": "SCRIPT KILL | FUNCTION KILL", "refused": "|".join(REFUSED.values()),
     "exports": "REDRAFT RESERVE t{i} 1 | REDRAFT IMAGE 1 ; REDRAFT IMAGE-READ CURRENT 0 9",
 }  # fmt: skip
@@ -342,6 +357,8 @@ LINEAR = {
     "json": """JSON.GET array | JSON.GET array '$.all[?(@ > 9)]' | JSON.GET object $..none | JSON.OBJKEYS object
         | JSON.ARRINDEX array $.all -1 | JSON.ARRINSERT array $.all 0 1 | JSON.ARRPOP array $.all 0
         | JSON.ARRTRIM array $.all 1 -2 | JSON.NUMINCRBY object $.* 1 | JSON.DEBUG MEMORY object""",
+    "time series": """TS.RANGE series - + | TS.RANGE series - + AGGREGATION twa,max 100 EMPTY | TS.INFO series DEBUG
+        | TS.QUERYINDEX all=1 | TS.MGET FILTER all=1 | TS.MRANGE - + FILTER all=1 GROUPBY all REDUCE sum""",
     "sketches": "BF.SCANDUMP bloom 1 | CF.SCANDUMP cuckoo 1 | CF.COMPACT cuckoo | CMS.MERGE sketch 1 sketch",
     "vector sets": """VSIM vectors ELE m5 | VSIM vectors ELE m5 FILTER .n<0 | VSIM vectors ELE m5 COUNT {n} WITHATTRIBS
         | VRANGE vectors - + | VRANDMEMBER vectors {n} | DUMP vectors""",

@@ -28,6 +28,7 @@ from redraft.cluster.invitation import new_cluster_id
 from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.commands.staged_values import Cursor
+from redraft.datatypes.timeseries.commands.shard_reads import Request as SeriesRequest
 from redraft.features.search.engine.messages import Count, Search
 from redraft.features.standby.stream.messages import Describe
 from redraft.keyspace import replication
@@ -279,6 +280,7 @@ class Replica(SingleNode):
             "{search}": Count(b"index", 1 << 30, Search(b"w7", 2, {})), "{header}": TransactionHeader(1, 1, {1: 1}, 0),
             "{indexes}": {b"other": self.keyspace.library.indexes[b"index"]}, "{sources}": self.keyspace.meta().library,
             "{bulk}": Bulk(b"0", [b"a"], [b"v"], [], []), "{usage}": UsageHistory(0, False, [b"a"], [5]),
+            "{series_query}": SeriesRequest(key=b"series", needs_heads=True),
         }  # fmt: skip
         self.words |= {word: [msgpack.encode(each)] for word, each in arguments.items()}
         self.words["{replication}"] = [replication.encode(replication.INITIAL)]

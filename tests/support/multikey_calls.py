@@ -31,6 +31,7 @@ _FIXTURES = {
         "XGROUP CREATE @ g 0 MKSTREAM",
     ],
     "hash": ["HSET @ f 1", "HSET @ f " + "x" * 70 + "; HSET @ f 1", "HSET @ g 2"],
+    "series": ["TS.ADD @ 1 1", "TS.CREATE @", "TS.ADD @ 5 2 DUPLICATE_POLICY SUM"],
     "json": ["JSON.SET @ $ [1,2]", "JSON.SET @ $ [3]", "JSON.SET @ $ 4"],
 }
 KEYS = {kind: [key_in(shard, kind) for shard in range(4)] for kind in _FIXTURES}
@@ -80,6 +81,9 @@ _ARGUMENTS = {
     "sort_ro": _SORT,
     "xread": "|COUNT,1 |MAXCOUNT,2|MAXSIZE,99 |BLOCK,0 STREAMS stream stream 0|1|$ 0",
     "xreadgroup": "GROUP g c|d |COUNT,1 |MAXCOUNT,2|MAXSIZE,99 |BLOCK,0|NOACK STREAMS stream stream >|0 >",
+    "ts.madd": "series 5 1 series|any 5|9 2",
+    "ts.createrule": "series series AGGREGATION sum 5",
+    "ts.deleterule": "series series",
     "json.mget": "json json|any json $|$[0]|[1]",
     "json.mset": "json|new $|$[0] 5 json|any $|$[0] [6]",
     "dbsize randomkey": "",

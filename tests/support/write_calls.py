@@ -24,6 +24,7 @@ KEYS = {
     "hyperloglog": "hll dense-hll corrupt-hll", "json": "document flat-document",
     "bf": "bloom full-bloom", "cf": "cuckoo full-cuckoo", "cms": "sketch other-sketch", "topk": "top",
     "tdigest": "digest empty-digest",
+    "timeseries": "series series compaction plain-series",
     "vector_set": "vectors one-vector",
 }  # fmt: skip
 ALL_KEYS = sorted({key for keys in KEYS.values() for key in keys.split()})
@@ -41,6 +42,8 @@ MODULE_FIXTURES = {
     "cms": "CMS.INITBYDIM sketch 3 2; CMS.INCRBY sketch a 1; CMS.INITBYDIM other-sketch 3 2",
     "topk": "TOPK.RESERVE top 2 1 2 0.5; TOPK.ADD top a b",
     "tdigest": "TDIGEST.CREATE digest COMPRESSION 1; TDIGEST.ADD digest 1 2 3 4 5 6 7 8 9; TDIGEST.CREATE empty-digest",
+    "timeseries": "TS.CREATE series; TS.CREATE compaction; TS.CREATERULE series compaction AGGREGATION sum 2;"
+    "TS.CREATE plain-series LABELS a b; TS.MADD series 0 1 series 3 2 plain-series 1 1",
     "vector_set": "VADD vectors VALUES 3 1 2 3 a SETATTR 1; VADD vectors VALUES 3 0 1 0 b; VADD one-vector FP32 abcd a",
 }
 """Only the commands of each group get these, since most followers in the tests lack the modules."""
@@ -78,6 +81,8 @@ _BY_NAME = {
     "capacity": "0 4 100",
     "iterator": "1 2 2 3",
     "data": "a a ab",
+    "aggregator": "sum max avg",
+    "timestamp": "0 1 2 3 5 8 100 *",
 }
 _BY_COMMAND_AND_NAME = {
     "xreadgroup id": "> > > 0 2-1",

@@ -22,6 +22,7 @@ from redraft.datatypes.probabilistic.count_min import CountMinSketch
 from redraft.datatypes.probabilistic.cuckoo import CuckooFilter
 from redraft.datatypes.probabilistic.t_digest import TDigest
 from redraft.datatypes.probabilistic.top_k import TopK
+from redraft.datatypes.timeseries.series import Series
 from redraft.datatypes.vectorset.vector_set import VectorSet
 from redraft.errors import CorruptDataError
 from redraft.http.pages import PREVIEW_COMMANDS
@@ -36,6 +37,7 @@ from redraft.values import codec, packed
 from redraft.values.btree.paged import Paged
 from redraft.values.btree.store import PageStore
 from redraft.values.composite import Composite
+from redraft.values.linked import Linked
 from redraft.values.paged.header import maybe_paged
 from redraft.values.value import Value, is_divisible
 
@@ -78,6 +80,11 @@ SAMPLES = {
     CountMinSketch.tag: Sample("CMS.INCRBY k m# #", "CMS.INCRBY k m1 1 x 2", start="CMS.INITBYDIM k 2000 3"),
     TopK.tag: Sample("TOPK.INCRBY k m# #", "TOPK.INCRBY k x 9999 m2 1", start="TOPK.RESERVE k 3 500 3 0.9"),
     TDigest.tag: Sample("TDIGEST.ADD k #", "TDIGEST.ADD k" + " -1.5" * 700, start="TDIGEST.CREATE k"),
+    Series.tag: Sample(
+        "TS.ADD k #0 #.5",
+        "TS.ADD k 15 1; TS.DEL k 20 30; TS.ADD k 99999 2; TS.ALTER k LABELS a c",
+        start="TS.CREATE k CHUNK_SIZE 48 ENCODING UNCOMPRESSED LABELS a b",
+    ),
     VectorSet.tag: Sample(
         'VADD k REDUCE 2 VALUES 3 # 1 -2 m# SETATTR {"n":#}',
         "VADD k REDUCE 2 VALUES 3 0 1 1 m2; VREM k m1; VSETATTR k m3 {}; VADD k REDUCE 2 VALUES 3 1 0 0 new",
@@ -183,7 +190,10 @@ def test_writes_do_not_change_a_frozen_value(tag: int, size: int) -> None:
 def test_a_copy_and_its_original_are_independent(tag: int, size: int, copy: str) -> None:
     key = Key(tag, size)
     key.run(f"{copy}; {SAMPLES[tag].change}")
-    assert record(key.context.get(b"other")) == record(Key(tag, size).value)
+    expected = Key(tag, size).value
+    if isinstance(expected, Linked):
+        expected.place_at(b"other")
+    assert record(key.context.get(b"other")) == record(expected)
 
 
 @every_type

@@ -81,10 +81,10 @@ def test_commands_are_split_by_shard_and_global_commands_act_as_barriers(done: l
 
 
 def test_unsupported_cross_shard_commands_are_reported(done: list[Any]) -> None:
-    applier = apply(done, Selection((), ()), b"0 RENAME a aa", b"0 TS.ADD a 1 1 2", b"0 SWAPDB 0 1")
+    applier = apply(done, Selection((), ()), b"0 RENAME a aa", b"0 ARSET a 1 1 2", b"0 SWAPDB 0 1")
     assert done == [[b"0 RENAME a aa"]]
     assert applier.errors == [
-        '"TS.ADD" "a" "1" …: ERR unknown command \'TS.ADD\': unsupported: redraft has no time series type',
+        '"ARSET" "a" "1" …: ERR unknown command \'ARSET\': unsupported: redraft has no array type',
         '"SWAPDB" "0" "1": it affects data outside the selection, or several shards at once',
     ]
 

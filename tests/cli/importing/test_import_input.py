@@ -152,7 +152,7 @@ def test_a_terminated_import_warns_of_its_ttls(
 
 @pytest.mark.slow
 def test_a_closed_pipe_does_not_hide_a_failure(server: Server, tmp_path: Path) -> None:
-    (tmp_path / "a.aof").write_bytes(aof("TS.ADD k 1 1"))
+    (tmp_path / "a.aof").write_bytes(aof("ARSET k 1 1"))
     reader, writer = os.pipe()
     os.close(reader)
     words = "import", tmp_path, "-a", f"127.0.0.1:{server.port}", "--existing", "replace"

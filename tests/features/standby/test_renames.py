@@ -9,13 +9,13 @@ import pytest
 
 from redraft.commands import staged_values
 from redraft.commands.replication import DIVERGED, TOO_MUCH_TO_MOVE
+from redraft.commands.unfinished import finished
 from redraft.features.standby import register, renames
 from redraft.features.standby.stream import effect_log
 from redraft.keyspace.cache import paging
 from redraft.keyspace.replication import Needs, Role
 from redraft.node.base.coroutines import Task, sleep
 from redraft.shard import interceptors
-from redraft.shard.encoding_steps import finished
 from redraft.values.btree.paged import Paged
 from support.cross_shard import A, B, C, D
 from support.effects import apply, contents_of, drain, finish, record, state_of

@@ -8,11 +8,11 @@ import pytest
 
 from redraft.commands import shifted_deadlines
 from redraft.commands.replication import INSTALL
+from redraft.commands.unfinished import finished
 from redraft.features.standby import register
 from redraft.features.standby.follower import following
 from redraft.features.standby.stream import effect_log, merge
 from redraft.node.base.coroutines import Future
-from redraft.shard.encoding_steps import finished
 from redraft.sharding.migration import task
 from support.effects import state_of
 from support.regions import Regions

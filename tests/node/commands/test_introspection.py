@@ -35,7 +35,7 @@ def test_lolwut_ends_with_the_version_as_redis_does(client: Client) -> None:
 
 
 def test_only_the_built_in_modules_are_listed(client: Client) -> None:
-    assert [each[1] for each in client("MODULE LIST")] == [b"ReJSON", b"bf", b"search", b"vectorset"]
+    assert [each[1] for each in client("MODULE LIST")] == [b"ReJSON", b"bf", b"search", b"timeseries", b"vectorset"]
     refused = ReplyError(NOT_ENABLED.replace("DEBUG", "MODULE").replace("debug", "module"))
     assert [client("MODULE LOAD x"), client("MODULE UNLOAD x"), client("MODULE LOADEX x")] == [refused] * 3
     willing = World(enable_module_command="yes").connect()
@@ -87,7 +87,7 @@ def test_memory_subcommands_reply(client: Client) -> None:
 @pytest.mark.parametrize(
     ("line", "text"),
     [
-        ("TS.GET k", "ERR unknown command 'TS.GET': unsupported: redraft has no time series type"),
+        ("ARGET k", "ERR unknown command 'ARGET': unsupported: redraft has no array type"),
         ("REPLICAOF no one", "ERR unknown command 'REPLICAOF': unsupported: join a Raft cluster instead"),
         ("CONFIG INFO *", "ERR unknown subcommand 'INFO': unsupported: use CONFIG GET"),
         ("acl nosuch x", "ERR unknown subcommand 'nosuch'. Try ACL HELP."),

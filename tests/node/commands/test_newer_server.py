@@ -50,7 +50,7 @@ def test_the_reported_version_follows_the_feature_level(world: World, client: Cl
         assert_reports(client, version, number)
 
 
-@pytest.mark.parametrize("name", ["ARGET", "arset", "TS.ADD"])
+@pytest.mark.parametrize("name", ["ARGET", "arset"])
 def test_unsupported_types_fail_like_unknown_commands(client: Client, name: str) -> None:
     assert str(client(name, "k")).startswith(f"ERR unknown command '{name}': unsupported: redraft has no ")
     assert client("COMMAND", "INFO", name) == [None]

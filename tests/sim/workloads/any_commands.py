@@ -32,6 +32,7 @@ from oracle import (
     sort_commands,
     sorted_set_commands,
     stream_commands,
+    timeseries_commands,
     vector_set_commands,
 )
 from oracle.commands import Command, weighted, words
@@ -112,6 +113,7 @@ REDIS_8_FAMILIES = (
     conditional_commands.command, option_commands.command, newer_stream_commands.command,
     _timed_streams, _timed_strings, _newer_node_commands,
     probabilistic_commands.command,
+    timeseries_commands.command, timeseries_commands.with_current_time,
     weighted(6, vector_set_commands.command, vector_set_commands.own_command),
 )  # fmt: skip
 """The commands and options of feature level 22 and later."""

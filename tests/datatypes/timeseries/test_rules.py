@@ -1,0 +1,223 @@
+"""A compaction rule works wherever its two keys are, and its writes are as atomic and isolated as any other."""
+
+from __future__ import annotations
+
+import pytest
+
+from redraft.keyspace.replication import Role
+from redraft.slots import key_slot
+from support.cross_shard import LAYOUTS, A, B, C, key_in, prepared, run, sharded_fleet, start
+from support.effects import apply, drain, record
+from support.fleet import say
+from support.gateways import GatewayFleet
+from support.shards import FourShardWorld, finish_moves
+from support.world import World
+
+NEIGHBOR = key_in(0, "neighbor")
+either_shard = pytest.mark.parametrize("target", [NEIGHBOR, B], ids=["same shard", "other shard"])
+
+
+def rule(source, target):
+    return f"TS.CREATE {source}", f"TS.CREATE {target}", f"TS.CREATERULE {source} {target} AGGREGATION sum 10"
+
+
+def sums(reply):
+    return {time_ms: float(value) for time_ms, value in reply}
+
+
+def links(reply):
+    """The source and the destinations in a reply of TS.INFO."""
+    return reply[21], [destination for destination, *_ in reply[23]]
+
+
+@pytest.fixture(params=LAYOUTS)
+def fleet(request):
+    return sharded_fleet(request.param)
+
+
+@either_shard
+@pytest.mark.parametrize("node", [1, 3])
+def test_a_pipeline_sees_the_rule_that_it_has_created_and_its_buckets(fleet, target, node):
+    adds = [f"TS.ADD {A} {time_ms} 1" for time_ms in range(0, 100, 4)]
+    replies = run(fleet, *rule(A, target), *adds, f"TS.RANGE {target} - +", f"TS.GET {target} LATEST", node=node)
+    assert replies[3:-2] == [*range(0, 100, 4)]
+    assert sums([*replies[-2], replies[-1]]) == {start_ms: 3 - start_ms // 10 % 2 for start_ms in range(0, 100, 10)}
+
+
+@either_shard
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_write_behind_a_script_follows_the_rule_that_it_has_created(fleet, target, in_transaction):
+    run(fleet, *rule(A, target)[:2])
+    script = f'EVAL "return redis.call([[TS.CREATERULE]],KEYS[1],KEYS[2],[[AGGREGATION]],[[sum]],10)" 2 {A} {target}'
+    lines = script, f"TS.ADD {A} 1 5", f"TS.ADD {A} 11 1"
+    run(fleet, *(("MULTI", *lines, "EXEC") if in_transaction else lines))
+    assert sums(run(fleet, f"TS.RANGE {target} - +")[0]) == {0: 5}
+
+
+@either_shard
+def test_a_script_that_declares_only_the_source_reads_its_own_bucket(fleet, target):
+    run(fleet, *rule(A, target))
+    script = "redis.call([[TS.MADD]],KEYS[1],1,5,KEYS[1],11,1) return redis.call([[TS.GET]],ARGV[1])"
+    assert sums(run(fleet, f'EVAL "{script}" 1 {A} {target}')) == {0: 5}
+
+
+@either_shard
+@pytest.mark.parametrize(("time_ms", "aborts"), [(2, False), (11, True)])
+def test_closing_a_bucket_breaks_a_watch_on_the_compaction(fleet, target, time_ms, aborts):
+    run(fleet, *rule(A, target), f"TS.ADD {A} 1 1")
+    watcher = start(fleet, f"WATCH {target}")
+    fleet.settle()
+    watcher.replies()
+    run(fleet, f"TS.ADD {A} {time_ms} 1")
+    assert (say(fleet, watcher, "MULTI", f"TS.GET {target}", "EXEC")[-1] is None) == aborts
+
+
+def test_a_watch_is_broken_by_a_bucket_that_closes_in_the_same_batch():
+    world = World()
+    writer, watcher = world.connect(), world.connect()
+    writer.pipeline(*rule("a", "b"), "TS.ADD a 1 1")
+    watcher("WATCH b")
+    writer.ask("TS.ADD a 11 1")
+    watcher.ask("MULTI", "TS.ADD b 0 7", "EXEC")
+    world.settle()
+    assert watcher.replies()[-1] is None
+
+
+def test_a_bucket_waits_for_a_transaction_that_has_locked_the_compaction():
+    fleet = sharded_fleet()
+    run(fleet, *rule(A, NEIGHBOR), f"TS.ADD {A} 1 5")
+    with prepared(fleet, "MULTI", f"TS.ADD {NEIGHBOR} 0 7", f"SET {C} 1", "EXEC"):
+        assert run(fleet, f"TS.ADD {A} 2 1") == [2]
+        closing = start(fleet, f"TS.ADD {A} 11 1")
+        fleet.settle()
+        assert closing.replies() == []
+    assert closing.replies() == [11]
+    assert sums(run(fleet, f"TS.RANGE {NEIGHBOR} - +")[0]) == {0: 6}
+
+
+@either_shard
+@pytest.mark.parametrize("new", [key_in(0, "new"), C])
+def test_renaming_either_end_keeps_the_rule(fleet, target, new):
+    run(fleet, *rule(A, target), f"TS.ADD {A} 1 5")
+    replies = run(fleet, f"RENAME {A} {new}", f"RENAMENX {target} {A}", f"TS.ADD {new} 11 1", f"TS.RANGE {A} - +")
+    assert sums(replies[-1]) == {0: 5}
+    assert [*map(links, run(fleet, f"TS.INFO {new}", f"TS.INFO {A}"))] == [(None, [A.encode()]), (new.encode(), [])]
+
+
+@either_shard
+@pytest.mark.parametrize("ending", ["DEL @", "SET @ 1; DEL @", "PEXPIRE @ 1", "MOVE @ 1", f"RENAME {C} @; DEL @"])
+@pytest.mark.parametrize("ends_source", [False, True])
+def test_losing_either_end_ends_the_rule(target, ending, ends_source):
+    fleet = sharded_fleet("one node")
+    lost = A if ends_source else target
+    run(fleet, *rule(A, target), f"TS.CREATE {C}", f"TS.ADD {A} 1 5", *ending.replace("@", lost).split("; "))
+    fleet.pass_time(200)
+    assert run(fleet, f"TS.CREATE {lost}", f"TS.MADD {A} 11 1 {A} 21 1", f"TS.RANGE {target} - + LATEST")[1:] == [
+        [11, 21],
+        [],
+    ]
+    assert [*map(links, run(fleet, f"TS.INFO {A}", f"TS.INFO {target}"))] == [(None, [])] * 2
+    assert run(fleet, f"TS.CREATERULE {target} {A} AGGREGATION sum 1") == run(fleet, "SET ok 1")
+
+
+def test_a_copy_has_no_rules_and_a_restored_key_keeps_its_own():
+    client = World().connect()
+    client.pipeline(*rule("a", "b"), "TS.ADD a 1 5", "COPY a copy")
+    for key in "a", "other":
+        client("RESTORE", key, 0, client("DUMP a"), "REPLACE")
+    client.pipeline("TS.ADD copy 11 1", "TS.ADD other 11 1")
+    assert client("TS.RANGE b - +") == []
+    assert sums(client.pipeline("TS.ADD a 11 1", "TS.RANGE b - +")[1]) == {0: 5}
+
+
+@pytest.mark.parametrize("giving", ["SWAPDB 0 1", "RESTORE"])
+def test_a_write_follows_the_rule_that_an_unapplied_write_puts_under_its_key(giving):
+    world = World()
+    client, other = world.connect(), world.connect()
+    client.pipeline(*rule("a", "b"), "TS.ADD a 1 5")
+    data = client("DUMP a")
+    client("DEL a" if giving == "RESTORE" else giving)
+    words = [b"RESTORE", b"a", b"0", data] if giving == "RESTORE" else giving.encode().split()
+    other.send(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words))
+    assert sums(client.pipeline("TS.ADD a 11 1", "TS.RANGE b - +")[1]) == {0: 5}
+
+
+def test_a_series_without_rules_is_never_executed_speculatively(monkeypatch):
+    fleet = sharded_fleet("one node")
+    run(fleet, *rule(A, NEIGHBOR), f"TS.CREATE {B}", f"TS.CREATE {{{A}}}plain")
+    monkeypatch.delattr("redraft.shard.speculation.Speculator.begin")
+    plain = f"{{{A}}}plain"
+    assert run(fleet, f"TS.ADD {plain} 1 1", f"TS.ADD {plain} 2 1") == [1, 2]
+    assert run(fleet, f"TS.ADD {B} 3 1", f"TS.MADD {plain} 4 1 {B} 5 1", f"TS.INCRBY {plain} 1 TIMESTAMP 6") == [
+        3,
+        [4, 5],
+        6,
+    ]
+
+
+@pytest.mark.parametrize("moved", [A, NEIGHBOR])
+def test_no_bucket_is_lost_while_one_end_migrates(moved):
+    fleet = sharded_fleet(paged_value_size=256, page_size=256)
+    run(fleet, *rule(A, NEIGHBOR), f"TS.ALTER {moved} CHUNK_SIZE 48 LABELS a b")
+    run(fleet, "TS.MADD" + "".join(f" {A} {5 * number} 1" for number in range(400)))
+    assert run(fleet, "TS.QUERYINDEX a=b") == [[moved.encode()]]
+    run(fleet, f"REDRAFT MOVE {key_slot(moved.encode())} 3")
+    client = fleet[2].connect()
+    for number in range(400, 440):
+        client.ask(f"TS.ADD {A} {5 * number} 1", "TS.QUERYINDEX a=b")
+        fleet.pass_time(20) if number % 5 == 0 else fleet.tick_all()
+    finish_moves(fleet)
+    assert client.replies() == [reply for number in range(400, 440) for reply in (5 * number, [moved.encode()])]
+    assert moved.encode() in fleet[1].node.shards[2].shard.keyspace.database(0)
+    assert sums(run(fleet, f"TS.RANGE {NEIGHBOR} - +")[0]) == dict.fromkeys(range(0, 2190, 10), 2)
+
+
+@either_shard
+def test_the_clients_of_a_gateway_share_batches_with_and_without_rules(target):
+    fleet = GatewayFleet(FourShardWorld)
+    gateway = fleet.add_gateway()
+    plain = key_in(0, "plain")
+    say(fleet, gateway.connect(), *rule(A, target), f"TS.ALTER {A} DUPLICATE_POLICY SUM")
+    clients = [gateway.connect() for _ in range(4)]
+    for time_ms in range(0, 50, 5):
+        for client, key in zip(clients, [A, plain, A, plain], strict=True):
+            client.ask(f"TS.ADD {key} {time_ms} 1 ON_DUPLICATE SUM")
+        fleet.settle()
+        assert [client.replies() for client in clients] == [[time_ms]] * 4
+    assert sums(say(fleet, clients[0], f"TS.RANGE {target} - + LATEST")[0]) == dict.fromkeys(range(0, 50, 10), 4)
+
+
+def test_a_standby_with_other_shards_gets_both_ends_and_explicit_timestamps():
+    source, standby = World(), sharded_fleet("one node")
+    assert not apply(standby, role=Role.STANDBY)
+    recorded, client = record(source), source.connect()
+    client.pipeline(*rule(A, B))
+    for line in [
+        f"TS.ADD {A} * 1",
+        f"TS.INCRBY {A} 2",
+        f"TS.MADD {A} * 3",
+        f"TS.ADD {A} 5 1",
+        f"RENAME {B} {{{B}}}2",
+    ] * 2:
+        source.advance(20)
+        client(line)
+    assert not apply(standby, drain(recorded))
+    reads = f"DUMP {A}", f"DUMP {{{B}}}2", f"TS.GET {{{B}}}2 LATEST"
+    assert run(standby, *reads) == client.pipeline(*reads)
+    assert str(run(standby, f"TS.DELETERULE {A} {{{B}}}2")[0]).startswith("READONLY")
+
+
+def test_each_change_has_its_event():
+    client = (world := World(notify_keyspace_events="Ed")).connect()
+    listener = world.connect()
+    listener("PSUBSCRIBE __keyevent@0__:*")
+    client.pipeline(
+        *rule("a", "b"), "TS.ADD a 1 1", "TS.ADD a 1 1", "TS.MADD a 11 1 a 2 1", "TS.DEL a 2 2", "TS.ALTER a"
+    )
+    client.pipeline("TS.INCRBY a 1 TIMESTAMP 12", "TS.DECRBY a 1 TIMESTAMP 22", "TS.DELETERULE a b")
+    events = [f"{channel.partition(b':')[2].decode()} {key.decode()}" for *_, channel, key in listener.replies()]
+    assert "; ".join(events) == (
+        "ts.create a; ts.create b; ts.createrule:src a; ts.createrule:dest b; ts.add a; ts.add a; ts.add:dest b; "
+        "ts.add a; ts.del a; ts.alter a; ts.incrby a; ts.decrby a; ts.add:dest b; "
+        "ts.deleterule:src a; ts.deleterule:dest b"
+    )
