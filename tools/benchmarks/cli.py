@@ -27,6 +27,7 @@ SUBCOMMANDS = {
     "large-values": "memory, bytes written and cold reads for collections of a million elements",
     "search": "JSON throughput compared with Kvrocks; selective and vector queries; writes beside searches",
     "filters": "CPU cost of BF.ADD and BF.EXISTS, compared with SADD and SISMEMBER",
+    "timeseries": "CPU cost of TS.ADD, compared with XADD; aggregations, and how long they delay other clients",
     "vector-sets": "CPU cost of VADD and VSIM on 100,000 vectors",
     "field-expiry": "latency while a million expired hash fields are reclaimed",
     "channels": "Pub/Sub fan-out",
