@@ -26,6 +26,7 @@ SOURCES = [
 FIRST_WORD = re.compile(r"-?([A-Z][A-Z_]{2,}) ")
 NOT_ERRORS = {
     *("AGGREGATE", "BCAST", "CAPA", "FIELDS", "FLAGS", "FOLLOW", "FXX", "IDLE", "NAME", "RELAY", "STORE"),  # arguments
+    "MAXCOUNT",  # an option
     *("CPU", "HTTP", "JSON", "LZF", "POSIX", "RDB", "RESP", "RSS", "SST", "TCP", "TLS"),  # abbreviations
     *("CREATE", "DELETE", "INSERT", "UPDATE", "WHERE"),  # SQL
     *("EXACT", "GEO", "HIGHLIGHT", "INTERSECT", "NUMERIC", "SLOP", "UNION", "VECTOR"),  # search syntax and FT.EXPLAIN
