@@ -160,7 +160,7 @@ class RefusedWriteError(CommandError):
     """The error of a write that must not reach the log, such as one that asks for an absurd size.
 
     If a write's estimate raises it, the leader executes the write speculatively, and logs it only if it succeeds.
-    The handler must raise the same error.
+    The client gets the handler's reply, so an estimate may also raise this if it is unsure.
     """
 
 

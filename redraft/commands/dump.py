@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any
 
 from redraft.commands import errors, parse
-from redraft.commands.command import Basis, Growth
+from redraft.commands.command import Basis, Growth, RefusedWriteError
 from redraft.commands.context import Context
 from redraft.commands.dump_contents import content_of, value_of
 from redraft.commands.effect_rules import Effect
@@ -83,13 +83,21 @@ _OPTIONS = Grammar(
 )
 
 
+def require_seal(data: bytes) -> None:
+    """Raise RefusedWriteError unless a payload has a valid version and checksum."""
+    try:
+        payload.unseal(data)
+    except FooterError:
+        raise RefusedWriteError(WRONG_SEAL) from None
+
+
 def _estimate_restore(context: Context, argv: list[bytes]) -> int:
     """What decompressing the payload adds, unless its type has an estimate of its own."""
     expanded = expanded_bytes(argv[3])
     with suppress(IndexError, PayloadError):
         body = without_key_metadata(argv[3])
         if module_type := module_values.maybe_type_of(body):
-            estimate = BY_NAME[module_type.name.encode()].restored_bytes(body, expanded or len(argv[3]))
+            estimate = BY_NAME[module_type.name.encode()].restored_bytes(body, expanded + len(argv[3]))
             return expanded if estimate is None else estimate
     return expanded
 

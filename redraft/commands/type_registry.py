@@ -75,7 +75,7 @@ class DataType:
     """The command by which the web page shows a value: its name, then the arguments that follow the key."""
     import_rules: tuple[ImportRule, ...] = ()
     live_import_warning: str = ""
-    """Printed if the snapshot of a live import from Redis has such values."""
+    """Printed when a live import from Redis first meets such a value, or a write to one."""
 
     has_catalog: bool = False
     """Whether each database lists the keys with its values (`keyspace.catalog`). Only a `Composite` can have that, and

@@ -195,3 +195,24 @@ def test_an_export_for_redis_has_the_sets_as_commands(each_server: Server, tmp_p
             assert (contents(theirs, key)[:2], theirs("TTL", key) > 8000) == (contents(ours, key)[:2], True)
     finally:
         real.stop()
+    assert redraft_json("export", "--rdb", path, *address)["only-for-redraft"]
+    assert not Path(report["commands-file"]).exists()
+
+
+@pytest.mark.slow
+def test_a_live_import_warns_of_a_set_that_is_created_later(shared_server: Server, tmp_path: Path, monkeypatch) -> None:
+    source = RedisServer(tmp_path, "--repl-diskless-sync-delay", "0", program=server_program("redis8"))
+    begin = Replay.__init__
+
+    def add_and_begin(*arguments, **options):
+        Connection(source.port)("VADD", "later", "VALUES", 2, 1, 0, "a")
+        begin(*arguments, **options)
+
+    monkeypatch.setattr(Replay, "__init__", add_and_begin)
+    try:
+        ours, address = connect(shared_server.port, 2), f"127.0.0.1:{shared_server.port}"
+        report = redraft_json("import", f"redis://127.0.0.1:{source.port}", "-a", address, "--cut-over", 100)
+        assert ["does not replicate a VADD" in warning for warning in report["warnings"]] == [True]
+        assert ours("VCARD", "later") == 1
+    finally:
+        source.stop()

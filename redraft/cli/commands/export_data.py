@@ -27,7 +27,7 @@ from redraft.cli.common.client import (
     pairs,
     tls_of,
 )
-from redraft.cli.common.command_export import COMMAND_TYPES, move_to_commands
+from redraft.cli.common.command_export import COMMAND_TYPES, is_commands_file, move_to_commands
 from redraft.cli.common.output_file import output_path, replacing
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.progress import ProgressLine
@@ -120,7 +120,11 @@ def run(words: list[str]) -> int:
             found = RdbSource(part, Selection((), ())).validate(lambda done: line.show(f"verifying {100 * done:.0f} %"))
             unloadable = [data_type.title for name, data_type in COMMAND_TYPES.items() if name in found.kinds]
             commands_path = path.with_name(f"{path.name}.resp")
-            moved = move_to_commands(part, rdb_format, commands_path) if unloadable and options.release else 0
+            # Expired keys are in the file too, and their types are unknown.
+            may_move = options.release and (unloadable or found.expired)
+            moved = move_to_commands(part, rdb_format, commands_path) if may_move else 0
+        if not moved and is_commands_file(commands_path):  # an earlier export's, which would undo newer changes
+            commands_path.unlink()
     except OSError as error:
         raise UserError(f"{path}: {error.strerror or error}") from error
     finally:
@@ -131,6 +135,8 @@ def run(words: list[str]) -> int:
         header |= {"standby": True, "complete-until": maybe_format_complete(source_ms)}
     if moved:
         header |= {"commands-file": str(commands_path), "keys-in-commands": moved}
+    elif unloadable:
+        header |= {"only-for-redraft": True}
     report.print_report(
         header | {"format": rdb_format.name, "omitted": omitted, "indexes": indexes}, as_json=options.json
     )

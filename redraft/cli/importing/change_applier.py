@@ -121,6 +121,16 @@ class ChangeApplier:
         """The commands that failed, by name."""
         self._skipped = Obstacles()
         """The unknown commands that were skipped for their first argument, although they may have further keys."""
+        self.pending_warnings: dict[str, str] = {}
+        """What to warn of at the first command of a group, by group."""
+        self.warnings: list[str] = []
+        """Those that were given."""
+
+    def warn_of(self, group: str) -> None:
+        """Give a group's pending warning, if it has one."""
+        if (warning := self.pending_warnings.pop(group, None)) is not None:
+            self.warnings.append(warning)
+            self._notify(f"warning: {warning}")
 
     def apply(self, change: Change, position: bytes = b"") -> None:
         """Queue a change; it is applied before `finish` returns. `position` is the source position after it, encoded
@@ -136,11 +146,14 @@ class ChangeApplier:
             try:
                 if name == FIELD_EXPIRY and Feature.FIELD_TTLS not in self._features:
                     raise CommandError(f"ERR {FIELD_TTLS}")
-                positions = TABLE.lookup(argv).key_positions(argv)
+                declared = TABLE.lookup(argv)
+                positions = declared.key_positions(argv)
             except CommandError as error:
                 if target_db is not None:
                     self._on_unsupported(argv, error.text)
                 continue
+            if declared.group in self.pending_warnings:
+                self.warn_of(declared.group)
             if not positions and self._affects_protected(argv, target_db):
                 self._on_refused(argv, "it would affect keys that the target had before the import")
                 continue

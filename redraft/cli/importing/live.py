@@ -151,6 +151,7 @@ class LiveImport:
                         self._link.id, self._link.began_at, 0, result["refused"], self._hashes_losing_ttls(snapshot)
                     )
                     applier.databases |= {*snapshot.keys}
+                self._warn_of_types(applier, snapshot)
                 replay = Replay(self._link, applier, shards, start, self._line)
                 result |= self._replicate(_Replication(shards, applier, replay, deadlines, evictions, snapshot), pause)
         finally:
@@ -162,10 +163,13 @@ class LiveImport:
         if cuts_over and timed_hashes and not self._selection.drops_field_ttls:
             raise CutOverError(FIELD_TTLS)
 
-    def _warn_of_types(self, found: SourceSummary) -> None:
+    def _warn_of_types(self, applier: ChangeApplier, found: SourceSummary | None) -> None:
+        """Warn of the types in the snapshot now, and of the others at their first write."""
         for data_type in DATA_TYPES:
-            if data_type.live_import_warning and found.kinds[data_type.rdb_type.name] and not self._source.is_redraft():
-                self._notify(f"warning: {data_type.live_import_warning}")
+            if data_type.live_import_warning and not self._source.is_redraft():
+                applier.pending_warnings[data_type.group] = data_type.live_import_warning
+                if found is not None and found.kinds[data_type.rdb_type.name]:
+                    applier.warn_of(data_type.group)
 
     def _load(
         self, shards: Shards, existing: str, deadlines: Deadlines, *, cuts_over: bool
@@ -173,7 +177,6 @@ class LiveImport:
         """Import the snapshot, and return its summary and the report so far. Raises UserError."""
         saved = self._receive_snapshot()
         self._check_field_ttls(self._hashes_losing_ttls(saved.found), cuts_over=cuts_over)
-        self._warn_of_types(saved.found)
         loader = Loader(
             self._connector,
             shards,

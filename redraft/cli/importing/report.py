@@ -62,7 +62,7 @@ def applier_fields(applier: ChangeApplier) -> dict[str, Any]:
     return {
         "executed": applier.queue.commands, "undone": applier.failed_count, "undone-commands": applier.errors,
         "undone-by-name": {each.subject: each.count for each in applier.obstacles},
-        "split-transactions": applier.queue.split,
+        "split-transactions": applier.queue.split, **({"warnings": applier.warnings} if applier.warnings else {}),
     }  # fmt: skip
 
 

@@ -7,6 +7,7 @@ positions of an item come from two hashes (Kirsch and Mitzenmacher, 2006).
 from __future__ import annotations
 
 import math
+from functools import lru_cache
 from typing import ClassVar
 
 import msgspec
@@ -60,6 +61,7 @@ class Header(msgspec.Struct, array_like=True):
     layers: tuple[Layer, ...] = ()
 
 
+@lru_cache(maxsize=256)
 def plan_layer(capacity: int, error_rate: float) -> Layer:
     """The smallest layer that has a positive error rate at a capacity."""
     bits_per_item = -portable_math.log(error_rate) / _LN_2_SQUARED

@@ -19,6 +19,7 @@ from redraft.common.text_parser import TextError, TextParser
 from redraft.datatypes.vectorset.attributes import Field, NoFieldError, Term
 from redraft.errors import CommandError
 
+MAX_BYTES = 1 << 20
 MAX_TOKENS = 20_000
 MAX_FIELDS = 64
 MAX_FIELD_BYTES = 256
@@ -46,7 +47,7 @@ FACTOR: /\*(?!\*)|[\/%]/
 POWER: "**"
 NUMBER: /-?[0-9]+(\.[0-9]*)?([eE][0-9]+)?(?![0-9.eE])/
 FIELD: /\.[A-Za-z0-9_-]*/
-STRING: /"([^"\\]|\\.)*"|'([^'\\]|\\.)*'/s
+STRING: /"(?>[^"\\]|\\.)*+"|'(?>[^'\\]|\\.)*+'/s
 %ignore /\s+/
 """
 
@@ -241,6 +242,8 @@ def _cost(step: _Instruction) -> int:
 
 
 def _parse(text: bytes) -> Filter:
+    if len(text) > MAX_BYTES:
+        raise CommandError(f"ERR the FILTER expression is too large: it has more than {MAX_BYTES} bytes")
     try:
         return Filter(_PARSER.parse(text.decode("latin-1")))
     except TextError as error:

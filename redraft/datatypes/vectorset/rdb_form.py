@@ -126,13 +126,21 @@ def redis_commands(content: VectorSetContent, key: bytes) -> Iterator[tuple[byte
     return vadd_commands(key, content.shape, content.elements, has_own_matrix=bool(content.matrix))
 
 
-def restored_bytes(body: bytes, size: int) -> int:
-    """The memory that decoding a value takes, which has `size` bytes once it is decompressed. Raises RefusedWriteError
-    if it is invalid."""
+def element_count(body: bytes) -> int:
+    """The number of elements that an encoded value announces. Raises RefusedWriteError if its beginning is invalid."""
     try:
         reader = Reader(body)
         reader.take(module_values.PREFIX_BYTES)
-        _, count, _ = _read_start(ItemReader(reader))
+        return _read_start(ItemReader(reader))[1]
+    except PayloadError:
+        raise RefusedWriteError(errors.BAD_DATA) from None
+
+
+def restored_bytes(body: bytes, size: int) -> int:
+    """The memory that decoding a value takes, which has `size` bytes once it is decompressed. Raises RefusedWriteError
+    if it is invalid."""
+    count = element_count(body)
+    try:
         if count * _MIN_ELEMENT_BYTES > size:
             raise PayloadError("truncated payload")
         if size <= CHECKED_BYTES:

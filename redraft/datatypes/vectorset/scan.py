@@ -22,6 +22,8 @@ STEP_BYTES = 256 << 10
 """The rows of one step. Converted to floats, they still fit in a CPU's cache."""
 FILTER_STEP_TERMS = 2048
 """One step evaluates about this many terms of a filter, and at least one whole filter."""
+FILTER_STEP_BYTES = 16 << 10
+"""It also reads about this much of attributes at most."""
 _SLOTS_PER_LOOKUP = 16
 """Reading one item takes about as long as reading this many consecutive ones."""
 _EPSILON = float(numpy.finfo(numpy.float32).eps)
@@ -88,6 +90,16 @@ def _items_at(items: Items, slots: list[int]) -> list[bytes]:
     return [run[slot - first] for slot in slots]
 
 
+def _mask(selector: Selector, attributes: list[bytes]) -> Generator[None, None, list[bool]]:
+    """`Selector.mask`, in several steps if the attributes are long."""
+    count = max(1, len(attributes) * FILTER_STEP_BYTES // max(1, sum(map(len, attributes))))
+    mask = []
+    for start in range(0, len(attributes), count):
+        mask += selector.mask(attributes[start : start + count])
+        yield
+    return mask
+
+
 def nearest(
     value: VectorSet, query_row: bytes, count: int, max_distance: float, condition: Filter | None
 ) -> Generator[None, None, tuple[list[int], list[float]]]:
@@ -107,8 +119,8 @@ def nearest(
             chosen = candidates[start : start + step]
             chosen = chosen[low[chosen] < cutoff.limit]
             if selector is not None and len(chosen):
-                chosen = chosen[selector.mask(_items_at(value.attributes, (chosen + first).tolist()))]
-                yield
+                attributes = _items_at(value.attributes, (chosen + first).tolist())
+                chosen = chosen[(yield from _mask(selector, attributes))]
             if not len(chosen):
                 continue
             cutoff.add(high[chosen])

@@ -135,10 +135,24 @@ def test_a_filter_that_exceeds_maxmemory_is_refused():
     assert client("MEMORY USAGE k") == pytest.approx(client("BF.INFO k SIZE")[0], rel=0.1)
 
 
-def test_a_deletion_ahead_does_not_hide_the_size_of_a_filter():
+MANY = " ".join(map(str, range(8000)))
+
+
+@pytest.mark.parametrize(
+    "calls",
+    [
+        ["BF.RESERVE k 0.01 90000000"],
+        ["BF.INSERT k CAPACITY 90000000 ITEMS a"],
+        ["CF.INSERT k CAPACITY 90000000 ITEMS a"],
+        ["BF.INSERT k CAPACITY 2000 EXPANSION 32768 ITEMS MANY"],
+        ["BF.RESERVE k 0.01 2000 EXPANSION 32768", "BF.MADD k MANY"],
+    ],
+)
+def test_unapplied_writes_do_not_hide_the_size_of_a_filter(calls):
     client = World(maxmemory=8 << 20).connect()
     client("SET k x")
-    assert client.pipeline("DEL k", "BF.RESERVE k 0.01 90000000")[1].args[0].startswith("OOM")
+    assert client.pipeline("DEL k", *(call.replace("MANY", MANY) for call in calls))[-1].args[0].startswith("OOM")
+    assert client.pipeline("DEL k", f"BF.MADD k {MANY}", "BF.EXISTS k 7999")[-1] == 1
 
 
 def test_items_that_would_allocate_a_large_layer_are_refused():

@@ -4,13 +4,20 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import tracemalloc
 
 import hiredis
 import pytest
 
 from oracle.routes import LAYOUTS, cluster
+from redraft.datatypes.all import TABLE
 from redraft.datatypes.vectorset import scan, vector_set
+from redraft.datatypes.vectorset.commands import writes
+from redraft.datatypes.vectorset.filters import parse_filter
+from redraft.datatypes.vectorset.vector_set import attributes_item
+from redraft.errors import CommandError
 from redraft.node.sessions import incremental
+from redraft.rdb import payload
 from redraft.slots import key_slot
 from redraft.values.btree.paged import Paged
 from support.fleet import Fleet
@@ -203,3 +210,40 @@ def test_a_set_migrates_while_it_is_written(page_size):
 def test_numpy_is_not_imported_before_a_vector_is_used():
     program = "import sys, redraft.server.app, redraft.assembly.commands; assert 'numpy' not in sys.modules"
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_long_attributes_are_filtered_in_several_steps():
+    selector, items = scan.Selector(parse_filter(b"-1 in .a")), [attributes_item(b'{"a":[%b0]}' % (b"1," * 2000))] * 40
+    assert len(list(scan._mask(selector, items))) >= 10
+
+
+def test_a_long_filter_takes_little_memory_or_is_refused():
+    tracemalloc.start()
+    try:
+        parse_filter(b'.n == "%b"' % (b"x" * 200_000))
+        assert tracemalloc.get_traced_memory()[1] < 20 << 20
+    finally:
+        tracemalloc.stop()
+    with pytest.raises(CommandError, match="too large"):
+        parse_filter(b'.n == "%b"' % (b"x" * (1 << 20)))
+
+
+@pytest.mark.parametrize("is_sealed", [True, False])
+def test_an_invalid_load_is_not_logged(monkeypatch, is_sealed):
+    world = World()
+    client, raft = world.connect(), world.node.first_shard.shard.raft
+    client.pipeline(*additions(count=3))
+    data, logged = client("DUMP k"), raft.last_index
+    monkeypatch.setattr(writes, "MAX_LOADED_ELEMENTS", 2 if is_sealed else 3)
+    assert isinstance(client("VLOAD", "other", data if is_sealed else data[:-8] + b"checksum"), Exception)
+    assert raft.last_index == logged
+
+
+def test_a_compressed_name_does_not_hide_the_size_of_a_payload():
+    world = World()
+    client = world.connect()
+    client.pipeline(*additions(count=500), f"VADD k VALUES 2 9 9 {'a' * 30} NOQUANT")
+    body = client("DUMP k")[: -payload.FOOTER_BYTES].replace(b"\x1e" + b"a" * 30, b"\xc3\x05\x1e\x00a\xe0\x14\x00")
+    argv = [b"RESTORE", b"other", b"0", payload.seal(body)]
+    assert TABLE.lookup(argv).growth.bytes_for(world.node.first_shard.shard.executor.read_context, argv) > len(body)
+    assert client(*argv) == b"OK"

@@ -79,7 +79,8 @@ def test_an_invalid_payload_is_refused_before_it_is_logged(items):
     sealed = payload.seal(redis_body(*items))
     with pytest.raises(RefusedWriteError, match=BAD_DATA):
         rdb_form.restored_bytes(sealed, len(sealed))
-    assert BareShell()("RESTORE", "k", 0, sealed) == BareShell()("VLOAD", "k", sealed) == BAD_DATA
+    assert BareShell()("RESTORE", "k", 0, sealed) == BAD_DATA
+    assert BareShell()("VLOAD", "k", sealed).startswith("ERR VLOAD takes at most" if items[1] > 10_000 else BAD_DATA)
 
 
 @pytest.mark.parametrize("seed", range(tries(1)))

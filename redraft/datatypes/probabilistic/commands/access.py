@@ -24,9 +24,12 @@ from redraft.values.btree.paged import Paged
 from redraft.values.composite import Composite
 
 V = TypeVar("V", bound=Composite[Any])
+Filter = TypeVar("Filter", BloomFilter, CuckooFilter)
 
 NOT_FOUND, EXISTS = "ERR not found", "ERR item exists"
 """The errors of the filters' commands."""
+MAX_UNSEEN_ITEMS = 100
+"""This many items allocate a few megabytes at most, in whatever filter they find."""
 
 
 class _MergedKeys(NumkeysFinder):
@@ -110,17 +113,24 @@ def creates(size_of: Callable[[list[bytes]], int], applies: Callable[[list[bytes
     return Growth(Basis.TARGET, estimate, applies)
 
 
-def adds_items(cls: type[BloomFilter | CuckooFilter], creation: Growth | None = None) -> Growth:
-    """The growth of a write that adds many items to a filter, which it may also create. A call with one item needs no
-    estimate, since it allocates only a few blocks."""
+def adds_items(cls: type[Filter], planned: Callable[[list[bytes]], Filter | None]) -> Growth:
+    """The growth of a write that adds many items to a filter. A call with one item needs no estimate, since it
+    allocates only a few blocks. `planned` returns the filter that a call may create, without its blocks."""
+    creation = creates(lambda argv: 0 if (new := planned(argv)) is None else new.size_bytes)
 
     def estimate(context: Context, argv: list[bytes]) -> int:
-        created_bytes = 0 if creation is None else creation.estimate(context, argv)
-        if (value := context.collection(argv[1], cls)) is None:
-            return created_bytes
-        count = len(argv) - 2
-        unallocated_bytes = max(0, value.size_bytes - value.memory_bytes()) + value.growth_bytes(count)
-        return created_bytes + min(unallocated_bytes, count * value.blocks_per_item * blocks.BLOCK_BYTES)
+        created_bytes, count = creation.estimate(context, argv), len(argv) - 2
+        value: object = context.get(argv[1])
+        if isinstance(value, cls):
+            unallocated_bytes = max(0, value.size_bytes - value.memory_bytes())
+        elif count > MAX_UNSEEN_ITEMS and not context.writes:
+            raise RefusedWriteError("ERR an unapplied write may create the filter")  # only speculation can tell
+        else:
+            value, unallocated_bytes = planned(argv), 0
+        if not isinstance(value, cls):
+            return 0
+        touched_bytes = count * value.blocks_per_item * blocks.BLOCK_BYTES
+        return created_bytes + min(unallocated_bytes + value.growth_bytes(count), touched_bytes)
 
     return Growth(Basis.TARGET, estimate)
 

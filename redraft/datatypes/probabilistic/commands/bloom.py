@@ -58,11 +58,15 @@ class _Settings:
         access.limited(layer.size_bytes, _CANNOT_CREATE)
         return layer
 
+    def planned(self) -> BloomFilter:
+        """An empty filter without its blocks. Raises CommandError."""
+        flags = EXACT_SIZES | WIDE_HASHES | (0 if self.is_scaling else NON_SCALING)
+        return BloomFilter(Header(flags, self.expansion, layers=(self.first_layer(),)))
+
     def create(self) -> BloomFilter:
         """An empty filter. Raises CommandError."""
-        layer = self.first_layer()
-        bloom = BloomFilter(Header(EXACT_SIZES | WIDE_HASHES | (0 if self.is_scaling else NON_SCALING), self.expansion))
-        bloom.append_layer(layer, blocks.append_zeros(bloom.sequences[0], layer.size_bytes))
+        bloom = self.planned()
+        blocks.append_zeros(bloom.sequences[0], bloom.size_bytes)
         return bloom
 
 
@@ -151,7 +155,8 @@ def add(context: Context, argv: list[bytes]) -> Reply:
 
 @_group.write(
     "BF.MADD", -3, summary="Add items to a Bloom filter", complexity=_PER_ITEM, syntax="key item...",
-    effect=_record_added, growth=access.adds_items(BloomFilter), page_growth=_SETS_BITS,
+    effect=_record_added, growth=access.adds_items(BloomFilter, lambda _: _Settings().planned()),
+    page_growth=_SETS_BITS,
 )  # fmt: skip
 def add_many(context: Context, argv: list[bytes]) -> Reply:
     return _add_all(context, argv[1], _found_or_created(context, argv[1]), argv[2:])
@@ -185,15 +190,15 @@ def _inserted(argv: list[bytes]) -> tuple[_Settings | None, list[bytes]]:
     return settings if may_create else None, [argument(), *words]
 
 
-def _inserted_bytes(argv: list[bytes]) -> int:
+def _inserted_plan(argv: list[bytes]) -> BloomFilter | None:
     settings, _ = _inserted(argv)
-    return 0 if settings is None else settings.first_layer().size_bytes
+    return None if settings is None else settings.planned()
 
 
 @_group.write(
     "BF.INSERT", -4, summary="Add items to a Bloom filter, which is created with the given settings if it is missing",
     complexity=_PER_ITEM, effect=_record_added, page_growth=_SETS_BITS,
-    growth=access.adds_items(BloomFilter, access.creates(_inserted_bytes)),
+    growth=access.adds_items(BloomFilter, _inserted_plan),
     syntax="key [CAPACITY capacity:integer] [ERROR error:double] [EXPANSION expansion:integer] [NOCREATE] [NONSCALING] "
     "ITEMS item...",
 )  # fmt: skip

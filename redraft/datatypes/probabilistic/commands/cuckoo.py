@@ -10,7 +10,7 @@ from redraft.commands.context import Context
 from redraft.datatypes.probabilistic import blocks
 from redraft.datatypes.probabilistic.commands import access
 from redraft.datatypes.probabilistic.commands.access import EXISTS, NOT_FOUND, required, store, wrong_arity
-from redraft.datatypes.probabilistic.cuckoo import CuckooFilter, Header, probe_of
+from redraft.datatypes.probabilistic.cuckoo import CuckooFilter, Header, Layer, probe_of
 from redraft.datatypes.probabilistic.rdb_forms.chunks import HEADER_CURSOR
 from redraft.datatypes.probabilistic.rdb_forms.cuckoo import CuckooContent, read_header_chunk
 from redraft.errors import CommandError
@@ -158,14 +158,18 @@ def _inserted(argv: list[bytes]) -> tuple[_Plan | None, list[bytes]]:
     return plan if may_create else None, [argument(), *words]
 
 
-def _inserted_bytes(argv: list[bytes]) -> int:
-    plan, _ = _inserted(argv)
-    return 0 if plan is None else plan.size_bytes()
+def _inserted_plan(argv: list[bytes]) -> CuckooFilter | None:
+    """The filter that a call of CF.INSERT may create, without its blocks."""
+    if (plan := _inserted(argv)[0]) is None:
+        return None
+    plan.size_bytes()
+    plan.header.layers = (Layer(plan.bucket_counts[0], address=0),)
+    return CuckooFilter(plan.header)
 
 
 _INSERTS = {
     "syntax": "key [CAPACITY capacity:integer] [NOCREATE] ITEMS item...", "complexity": _PER_ADDITION,
-    "growth": access.adds_items(CuckooFilter, access.creates(_inserted_bytes)), "page_growth": _MOVES_FINGERPRINTS,
+    "growth": access.adds_items(CuckooFilter, _inserted_plan), "page_growth": _MOVES_FINGERPRINTS,
 }  # fmt: skip
 
 

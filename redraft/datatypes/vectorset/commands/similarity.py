@@ -41,7 +41,7 @@ _OPTIONS = Grammar(
     Option(b"withscores withattribs truth nothread"),
     Option(b"count", bounded(1, "ERR invalid COUNT")),
     Option(b"epsilon", _epsilon),
-    Option(b"filter", parse_filter),
+    Option(b"filter", bytes),
     Option(b"filter-ef", bounded(1, "ERR invalid FILTER-EF")),
     EF,
     unknown="ERR syntax error in VSIM command",
@@ -101,4 +101,6 @@ def vsim(context: Context, argv: list[bytes]) -> Reply:
         return []
     query_row, end = _query_row(value, argv)
     options = _OPTIONS.parse(argv, end)
+    if b"filter" in options:  # only the last of several, since parsing is slow
+        options[b"filter"] = parse_filter(options[b"filter"])
     return read_in_steps(context, value, lambda snapshot: _search(context, snapshot, query_row, options))

@@ -7,6 +7,7 @@ from functools import partial
 from redraft.commands import errors
 from redraft.commands.command import Basis, Growth, PageGrowth, RefusedWriteError, Reply
 from redraft.commands.context import Context
+from redraft.commands.dump import require_seal
 from redraft.commands.effect_buffer import MODULES
 from redraft.commands.grammar import Grammar, Option, bounded
 from redraft.commands.page_growth import changed_bytes
@@ -170,10 +171,18 @@ def vsetattr(context: Context, argv: list[bytes]) -> Reply:
     return True
 
 
-def _estimate_vload(context: Context, argv: list[bytes]) -> int:
-    if module_values.maybe_type_of(argv[2]) is not rdb_form.RDB_TYPE:
+def _check_start(data: bytes) -> None:
+    """Raise RefusedWriteError unless a payload begins like one that VLOAD takes."""
+    if module_values.maybe_type_of(data) is not rdb_form.RDB_TYPE:
         raise RefusedWriteError(errors.BAD_DATA)
-    return rdb_form.restored_bytes(argv[2], expanded_bytes(argv[2]) or len(argv[2]))
+    if rdb_form.element_count(data) > MAX_LOADED_ELEMENTS:
+        raise RefusedWriteError(f"ERR VLOAD takes at most {MAX_LOADED_ELEMENTS} elements; use RESTORE")
+
+
+def _estimate_vload(context: Context, argv: list[bytes]) -> int:
+    _check_start(argv[2])
+    require_seal(argv[2])
+    return rdb_form.restored_bytes(argv[2], expanded_bytes(argv[2]) + len(argv[2]))
 
 
 def _record_vload(context: Context, argv: list[bytes], reply: Reply) -> None:
@@ -188,15 +197,12 @@ def _record_vload(context: Context, argv: list[bytes], reply: Reply) -> None:
 )  # fmt: skip
 def vload(context: Context, argv: list[bytes]) -> Reply:
     """The payload's matrix counts only if the key is new. The reply is the number of elements in the payload."""
-    if module_values.maybe_type_of(argv[2]) is not rdb_form.RDB_TYPE:
-        raise CommandError(errors.BAD_DATA)
+    _check_start(argv[2])
     try:
         content = payload.load(argv[2])
     except (FooterError, PayloadError):
         raise CommandError(errors.BAD_DATA) from None
     assert isinstance(content, rdb_form.VectorSetContent)
-    if len(content.elements) > MAX_LOADED_ELEMENTS:
-        raise CommandError(f"ERR VLOAD takes at most {MAX_LOADED_ELEMENTS} elements; use RESTORE")
     value = context.collection(key := argv[1], VectorSet)
     if value is None:
         _store(context, key, rdb_form.value_of(content))
