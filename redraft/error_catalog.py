@@ -65,7 +65,8 @@ PREFIXES = {
     ),
     "TRYAGAIN": Explanation(
         "A slow cross-shard operation kept losing its locks, a waiting one's client closed its sending side, a "
-        "replica is corrupt, or DEBUG met a migration.",
+        "replica is corrupt or was reloaded during a long read, a key has just got a compaction rule, or DEBUG met a "
+        "migration.",
         "Retry; shorten a slow script.",
     ),
     "UNBLOCKED": Explanation(

@@ -27,6 +27,8 @@ FIRST_WORD = re.compile(r"-?([A-Z][A-Z_]{2,}) ")
 NOT_ERRORS = {
     *("AGGREGATE", "BCAST", "CAPA", "FIELDS", "FLAGS", "FOLLOW", "FXX", "IDLE", "NAME", "RELAY", "STORE"),  # arguments
     "MAXCOUNT",  # an option
+    *("ALIGN", "BUCKETTIMESTAMP", "CHUNK_SIZE", "CREATERULE", "FILTER_BY_VALUE", "SELECT_LABELS"),  # time series
+    *("COUNT", "EMPTY", "FILTER", "FILTER_BY_TS", "GROUPBY", "IGNORE"),  # time series
     *("CPU", "HTTP", "JSON", "LZF", "POSIX", "RDB", "RESP", "RSS", "SST", "TCP", "TLS"),  # abbreviations
     *("CREATE", "DELETE", "INSERT", "UPDATE", "WHERE"),  # SQL
     *("EXACT", "GEO", "HIGHLIGHT", "INTERSECT", "NUMERIC", "SLOP", "UNION", "VECTOR"),  # search syntax and FT.EXPLAIN
