@@ -32,6 +32,8 @@ _FIXTURES = {
     ],
     "hash": ["HSET @ f 1", "HSET @ f " + "x" * 70 + "; HSET @ f 1", "HSET @ g 2"],
     "series": ["TS.ADD @ 1 1", "TS.CREATE @", "TS.ADD @ 5 2 DUPLICATE_POLICY SUM"],
+    "sketch": ["CMS.INITBYDIM @ 3 2; CMS.INCRBY @ a 1", "CMS.INITBYDIM @ 3 2; CMS.INCRBY @ b 2", "CMS.INITBYDIM @ 3 2"],
+    "digest": ["TDIGEST.CREATE @; TDIGEST.ADD @ 1 2", "TDIGEST.CREATE @; TDIGEST.ADD @ 3", "TDIGEST.CREATE @"],
     "json": ["JSON.SET @ $ [1,2]", "JSON.SET @ $ [3]", "JSON.SET @ $ 4"],
 }
 KEYS = {kind: [key_in(shard, kind) for shard in range(4)] for kind in _FIXTURES}
@@ -84,6 +86,8 @@ _ARGUMENTS = {
     "ts.madd": "series 5 1 series|any 5|9 2",
     "ts.createrule": "series series AGGREGATION sum 5",
     "ts.deleterule": "series series",
+    "cms.merge": "sketch 2 sketch sketch |WEIGHTS,2,1",
+    "tdigest.merge": "digest 2 digest digest |COMPRESSION,5 |OVERRIDE",
     "json.mget": "json json|any json $|$[0]|[1]",
     "json.mset": "json|new $|$[0] 5 json|any $|$[0] [6]",
     "dbsize randomkey": "",

@@ -7,18 +7,27 @@ millions, of which most find no room. numpy sorts those out, so that only the ot
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Protocol
 
 import numpy
 from numpy.typing import NDArray
 
 from redraft.datatypes.probabilistic import blocks
 from redraft.datatypes.probabilistic.blocks import BLOCK_BYTES, ZEROS
-from redraft.datatypes.probabilistic.cuckoo import Layer
 from redraft.datatypes.probabilistic.hashing import MULTIPLIER_32
 from redraft.values.composite import Items
 
 BATCH_SLOTS = 1 << 14
 """The slots that are examined together. This limits the temporary arrays."""
+
+
+class Layer(Protocol):
+    """What is used of a `cuckoo.Layer`."""
+
+    @property
+    def bucket_count(self) -> int: ...
+    @property
+    def address(self) -> int: ...
 
 
 class _Table:
