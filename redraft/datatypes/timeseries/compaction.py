@@ -58,20 +58,23 @@ def on_upserted(series: Series, time_ms: int) -> Changes:
 
 
 def on_deleted(series: Series, from_ms: int, to_ms: int) -> Changes:
-    """Account for the deletion of a range. If that has emptied the open bucket, an earlier one is opened again."""
+    """Account for the deletion of a range. If that has emptied the open bucket, an earlier one is opened again.
+    A destination loses only that bucket and those of the range: it may have others that the source no longer has."""
     header = series.header
     last = header.last()
     changes = []
     rules = []
     for rule in header.rules:
-        open_ms = 0 if last is None else rule.start_of(last[0])
-        if to_ms >= open_ms:
-            rules.append(rule.opened(NO_TIME, None) if last is None else _recomputed(series, rule, open_ms))
-        else:
-            rules.append(rule)
-        first_ms = min(open_ms, rule.start_of(from_ms))
+        first_ms = rule.start_of(from_ms)
         final_ms = rule.start_of(to_ms)
         changes.append(linking.erase_call(rule, header.key, first_ms, final_ms))
+        if last is None:
+            rules.append(rule.opened(NO_TIME, None))
+            continue
+        open_ms = rule.start_of(last[0])
+        rules.append(_recomputed(series, rule, open_ms) if to_ms >= open_ms else rule)
+        if open_ms < min(first_ms, rule.open_ms):
+            changes.append(linking.erase_call(rule, header.key, open_ms, open_ms))
         buckets = [_recomputed(series, rule, start) for start in sorted({first_ms, final_ms}) if start < open_ms]
         changes += [_update(series, bucket) for bucket in buckets if bucket.has_value()]
     header.rules = tuple(rules)

@@ -150,7 +150,7 @@ class Rule(msgspec.Struct, frozen=True, array_like=True, gc=False):
         samples = list(zip(times, values, strict=True))
         if old.count:
             samples.insert(0, (old.last_ms, old.last))
-        elif NO_TIME < old.last_ms < self.open_ms:
+        elif NO_TIME < old.last_ms < self.open_ms <= times[0]:  # a restored rule may disagree with its samples
             samples.insert(0, (self.open_ms, interpolated((old.last_ms, old.last), samples[0], self.open_ms)))
         return reduce(add, map(trapezoid, samples, samples[1:]), old.area), (
             old.area_from_ms if old.count else samples[0][0]

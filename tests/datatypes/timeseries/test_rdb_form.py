@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import math
+from itertools import product
 from random import Random
 
 import pytest
 
 from redraft.datatypes.timeseries import chunks, columns, gorilla, rdb_form
-from redraft.datatypes.timeseries.rules import BY_WORD
+from redraft.datatypes.timeseries.rules import BY_WORD, Rule, Summary
+from redraft.datatypes.timeseries.series import Header, Series
 from redraft.rdb import module_items, module_values, payload
 from redraft.rdb.errors import PayloadError
 from support.processes import ReplyError
@@ -122,3 +124,13 @@ def test_invalid_raw_samples_are_not_logged(samples):
     index = shard.applied.index
     assert "ascending timestamps" in str(client("REDRAFT", "LOAD-SERIES", "k", samples))
     assert shard.applied.index == index
+
+
+@pytest.mark.parametrize("aggregator", BY_WORD.values())
+def test_a_restored_rule_may_disagree_with_the_samples(aggregator):
+    client = World().connect()
+    for count, time_ms in product([0, 1], [49, 50, 51, 100, 200]):
+        rule = Rule(b"to", aggregator, 10, 0, 100, Summary(count=count, last_ms=50, last=1.0))
+        data = payload.seal(rdb_form.SeriesContent(Series(Header(key=b"k", rules=(rule,)))).encode())
+        client("RESTORE", "k", 0, data, "REPLACE")
+        assert client.pipeline(f"TS.ADD k {time_ms} 1", "TS.ADD k 300 1") == [time_ms, 300]

@@ -221,3 +221,23 @@ def test_each_change_has_its_event():
         "ts.add a; ts.del a; ts.alter a; ts.incrby a; ts.decrby a; ts.add:dest b; "
         "ts.deleterule:src a; ts.deleterule:dest b"
     )
+
+
+@pytest.mark.parametrize(
+    ("samples", "kept"),
+    [([5000], {0: 1, 200: 2}), ([100, 5000], {0: 1, 200: 2}), ([90, 100, 5000], {0: 1, 90: 1, 200: 2})],
+)
+def test_deleting_the_open_bucket_keeps_the_older_history_of_the_compaction(samples, kept):
+    client = World().connect()
+    client.pipeline(*rule("a", "b"), "TS.MADD b 0 1 b 200 2", *[f"TS.ADD a {time_ms} 1" for time_ms in samples])
+    assert client("TS.DEL a 5000 5000") == 1
+    assert sums(client("TS.RANGE b - +")) == kept
+
+
+def test_emptying_a_source_keeps_the_buckets_that_are_beyond_its_retention():
+    client = World().connect()
+    client.pipeline(*rule("a", "b"), "TS.ALTER a RETENTION 1000", *[f"TS.ADD a {time_ms} 1" for time_ms in range(256)])
+    client("TS.ADD a 9000000 1")
+    history = client("TS.RANGE b - +")
+    assert client.pipeline("TS.DEL a 9000000 9000000", "TS.RANGE a - +", "TS.RANGE b - +") == [1, [], history]
+    assert len(history) == 26
