@@ -17,6 +17,7 @@ all shards (`sharding.transactions.multikey.linked`).
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -35,6 +36,10 @@ class LinkedCalls(Protocol):
 
     def call(self, argv: list[bytes]) -> Any:
         """Execute a data command in the selected database, without following its links. Returns its reply or error."""
+
+    def all_or_nothing(self) -> AbstractContextManager[None]:
+        """A block whose writes are undone if it raises CommandError. At a coordinator, the whole transaction or script
+        then fails. Blocks cannot be nested."""
 
 
 class LinkedReads(LinkedCalls, Protocol):

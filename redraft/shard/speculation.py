@@ -29,7 +29,8 @@ context (`script_context.py`).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from copy import copy
 from functools import partial
 from operator import attrgetter
@@ -173,6 +174,12 @@ class Speculator:
         self._reading = self._executor.read_context
         """The context of scripts' reads. Its tally is the running script's."""
         self._effects: list[Effect] = []
+        self._item: tuple[Batch, int] | None = None
+        """The batch that is being speculated, and the index of its current item."""
+        self._transaction_effects: list[Effect] = []
+        """The effects of the current transaction's finished steps."""
+        self._block_start: int | None = None
+        """Inside `all_or_nothing`, the number of the script's effects before the block."""
         self._blind: list[Effect] = []
         """Blind writes that are not executed yet."""
         self._spent_ns: dict[object, int] = {}
@@ -222,6 +229,7 @@ class Speculator:
                     self.flush_blind_writes()
                 self.current_owner = _no_owner
                 if position in speculative:
+                    self._item = batch, position
                     if isinstance(command, Transaction) and self._is_watch_broken(command, time_ms):
                         parts = []
                         batch.items[position] = run._replace(command=ABORTED)
@@ -293,6 +301,8 @@ class Speculator:
         self._uncharged_ns = 0
         self._parts = {}
         self._effects = []
+        self._item = None
+        self._transaction_effects = []
         self._reports = []
         self.current_owner = _no_owner
         self._undo.undo()
@@ -337,10 +347,30 @@ class Speculator:
                 self._execute_ordinary(batch.items[position])
             for part in self._parts.get(position, ()):
                 executor.enter_transaction(inside=not part.is_run)
-                for effect in part.effects:
-                    if effect.command.kind is WRITE:
-                        executor.write(None, effect.command, [effect.argv], effect.database)
+                self._replay(part.effects)
                 executor.enter_transaction(inside=False)
+
+    def _replay(self, effects: list[Effect]) -> None:
+        for effect in effects:
+            if effect.command.kind is WRITE:
+                self._executor.write(None, effect.command, [effect.argv], effect.database)
+
+    def _discard_effects_from(self, start: int) -> None:
+        """Undo the running script's writes, apart from the first `start` of its effects. It may then continue."""
+        assert self._item is not None
+        batch, item = self._item
+        tally = self._reading.tally
+        del self._effects[start:]
+        if isinstance(batch.items[item].command, Transaction):
+            self._roll_back_to(batch, item)
+            unfinished = self._transaction_effects + self._effects
+        else:
+            self._parts[item] = parts_of(self._run.effects[:-1])
+            self._roll_back_to(batch, item + 1)
+            unfinished = self._effects
+        self._executor.enter_transaction(inside=True)
+        self._replay(unfinished)
+        self._reading.tally = tally
 
     def _metered(self, command: Command, batch: Batch, item: int) -> list[Part]:
         """Admit or refuse an ordinary write. Returns what is logged for it."""
@@ -549,6 +579,7 @@ class Speculator:
         executor = self._executor
         steps = [*transaction.steps]
         effects: list[Effect] = []
+        self._transaction_effects = effects
         returned_bytes = 0
         is_behind_fence = executor.interceptor is not None
         if is_behind_fence and any(map(Fence.refuses, transaction.commands())):
@@ -724,6 +755,26 @@ class Speculator:
             self._reading.tally = tally
         is_logged = any(effect.command is command for effect in self._effects[first:])
         return reply if is_logged else tally.add_call(command, reply)
+
+    @contextmanager
+    def all_or_nothing(self) -> Iterator[None]:
+        """Implements that of `LinkedCalls`. Undoing a block replays the batch, so `write_step` makes that rare."""
+        start = self._block_start = len(self._effects)
+        try:
+            yield
+        except CommandError:
+            if len(self._effects) > start:
+                self._discard_effects_from(start)
+            raise
+        finally:
+            self._block_start = None
+            self._meter.end_overdraft()
+
+    def write_step(self, command: Command, argv: list[bytes]) -> Reply:
+        """As `write`, for a call of a `Links.follow`. In `all_or_nothing`, the limits apply to the first write."""
+        if self._block_start is not None and len(self._effects) > self._block_start:
+            self._meter.begin_overdraft()
+        return self.write(command, argv, follows_links=False)
 
     def apply_blind_writes(self, command: Command, argv: list[bytes]) -> Reply:
         """As `write`, for a blind write. Raises CommandError if it does not fit in memory."""

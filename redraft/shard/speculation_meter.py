@@ -24,6 +24,8 @@ CLEANUP_BYTES = 16 << 20
 """Even on a full node, scripts may log this much of commands that need no memory, such as DEL."""
 MAX_EFFECTS_BYTES = 512 << 20
 """The effects of a batch must fit in one log entry."""
+OVERDRAFT_BYTES = 1 << 20
+"""By this much, the steps that complete an admitted write may exceed the limits."""
 TOO_MANY_EFFECTS = "OOM the script writes more than fits in one log entry: write less data at a time"
 
 
@@ -45,6 +47,7 @@ class SpeculationMeter:
         "_check_at",
         "_effect_bytes",
         "_grown_bytes",
+        "_overdraft_until",
         "_pages",
         "_pages_ceiling",
         "_quota",
@@ -60,6 +63,16 @@ class SpeculationMeter:
         self._effect_bytes = -batch.logged_bytes  # bytes sent by clients are not amplification
         self._check_at = UNCHECKED_BYTES
         self._unchecked_bytes = 0
+        self._overdraft_until: int | None = None
+
+    def begin_overdraft(self) -> None:
+        """Admit the remaining steps of a write, which would be expensive to undo. The next write is checked instead."""
+        if self._overdraft_until is None:
+            self._overdraft_until = self._effect_bytes + OVERDRAFT_BYTES
+
+    def end_overdraft(self) -> None:
+        """Check all effects again."""
+        self._overdraft_until = None
 
     def begin_call(self) -> None:
         """Give the next script its own unchecked allowance, so that it does not fail for an earlier one."""
@@ -70,7 +83,7 @@ class SpeculationMeter:
         """Account for a command that is kept until the commit, and return its size. Raises CommandError."""
         size = EFFECT_BYTES + WORD_BYTES * len(argv) + sum(map(len, argv))
         total = self._effect_bytes + size
-        if total > self._check_at:
+        if total > self._check_at and (self._overdraft_until is None or total > self._overdraft_until):
             if total > MAX_EFFECTS_BYTES:
                 raise CommandError(TOO_MANY_EFFECTS)
             if total > (GUARANTEED_EFFECTS_BYTES if command.denies_oom else CLEANUP_BYTES):

@@ -99,6 +99,11 @@ def erase_call(rule: Rule, source: bytes, from_ms: int, to_ms: int) -> list[byte
     return step(rule.destination, ERASE, source, b"%d" % from_ms, b"%d" % to_ms)
 
 
+def unlink_call(key: bytes) -> list[bytes]:
+    """The step that removes the source and the rules of a series. It ignores other values."""
+    return step(key, SET_LINKS, msgspec.msgpack.encode((None, ())))
+
+
 def step_for_redis(argv: list[bytes]) -> list[list[bytes]]:
     """Convert a step for a Redis replica, which maintains the other end of a rule by itself."""
     _, _, key, operation, *words = argv
@@ -109,10 +114,11 @@ def step_for_redis(argv: list[bytes]) -> list[list[bytes]]:
     return [[b"TS.DELETERULE", key, *words]] if operation == DROP_RULE else []
 
 
-def _write(calls: LinkedCalls, argv: list[bytes]) -> None:
-    """Execute a step whose reply tells nothing."""
+def _write(calls: LinkedCalls, argv: list[bytes]) -> Any:
+    """Execute a write and return its reply, which may be a prediction. Raises the reply if it is an error."""
     if isinstance(reply := calls.call(argv), CommandError) and not calls.is_predicting:
         raise reply
+    return reply
 
 
 # Reading the other ends.
@@ -157,10 +163,11 @@ def write_samples(calls: LinkedCalls, argv: list[bytes]) -> Any:
     """Execute a command that writes the samples of one key, and pass its changes on to that key's compactions."""
     key = argv[1]
     call = step(key, argv[0].upper(), *argv[2:])
-    reply, changes = contents(calls, calls.call(call), [fingerprint(call)])
-    ended = [change[2] for change in changes if calls.call(change) == [fingerprint(change), 0]]
-    for destination in dict.fromkeys(ended):
-        _write(calls, step(key, FORGET_RULE, destination))
+    with calls.all_or_nothing():
+        reply, changes = contents(calls, calls.call(call), [fingerprint(call)])
+        ended = [change[2] for change in changes if _write(calls, change) == [fingerprint(change), 0]]
+        for destination in dict.fromkeys(ended):
+            _write(calls, step(key, FORGET_RULE, destination))
     return reply
 
 
@@ -188,10 +195,10 @@ def create_rule(calls: LinkedCalls, source_key: bytes, rule: Rule) -> Any:
         raise CommandError(errors.DESTINATION_HAS_RULE)
     if other_source is not None:
         raise CommandError(errors.DESTINATION_HAS_SOURCE)
-    _write(
-        calls, step(source_key, ADD_RULE, key, rule.aggregator.word, b"%d" % rule.duration_ms, b"%d" % rule.align_ms)
-    )
-    _write(calls, step(key, SET_SOURCE, source_key))
+    settings = rule.aggregator.word, b"%d" % rule.duration_ms, b"%d" % rule.align_ms
+    with calls.all_or_nothing():
+        _write(calls, step(source_key, ADD_RULE, key, *settings))
+        _write(calls, step(key, SET_SOURCE, source_key))
     return OK
 
 
@@ -202,8 +209,9 @@ def delete_rule(calls: LinkedCalls, source_key: bytes, key: bytes) -> Any:
     rule = required(ends[source_key]).rule_for(key)
     if rule is None or not isinstance(destination, Header) or destination.source != source_key:
         raise CommandError(errors.NO_RULE)
-    _write(calls, step(source_key, DROP_RULE, key))
-    _write(calls, step(key, SET_SOURCE))
+    with calls.all_or_nothing():
+        _write(calls, step(source_key, DROP_RULE, key))
+        _write(calls, step(key, SET_SOURCE))
     return OK
 
 
@@ -214,9 +222,10 @@ def rename(calls: LinkedCalls, argv: list[bytes]) -> Any:
     header = required(heads(calls, [old])[old])
     others = heads(calls, linked_keys(header)) | {new: errors.NO_KEY, old: errors.NO_KEY}
     source, rules = confirmed(old, header, others)
-    _write(calls, step(old, SET_LINKS, msgspec.msgpack.encode((None, ()))))
-    reply = calls.call(argv)
-    _write(calls, step(new, SET_LINKS, msgspec.msgpack.encode((source, rules))))
-    for key in linked_keys(Header(source=source, rules=rules)):
-        _write(calls, step(key, REDIRECT, old, new))
+    with calls.all_or_nothing():
+        _write(calls, unlink_call(old))
+        reply = _write(calls, argv)
+        _write(calls, step(new, SET_LINKS, msgspec.msgpack.encode((source, rules))))
+        for key in linked_keys(Header(source=source, rules=rules)):
+            _write(calls, step(key, REDIRECT, old, new))
     return reply

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager
 from dataclasses import replace
 from functools import partial
 
@@ -38,6 +39,9 @@ class ShardLinkedCalls:
         self._speculator = speculator
         self._policy = policy
 
+    def all_or_nothing(self) -> AbstractContextManager[None]:
+        return self._speculator.all_or_nothing()
+
     def call(self, argv: list[bytes]) -> Reply:
         speculator = self._speculator
         policy = self._policy
@@ -51,4 +55,4 @@ class ShardLinkedCalls:
                 policy.handover.check_locks(command, argv, lambda: speculator.database)
         if command.kind is Kind.DATA_READ:
             return speculator.read(command, argv)
-        return speculator.write(command, argv, follows_links=False)
+        return speculator.write_step(command, argv)

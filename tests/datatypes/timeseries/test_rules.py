@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from redraft.commands import keys
+from redraft.datatypes.timeseries import linking
+from redraft.datatypes.timeseries.commands import steps
+from redraft.errors import CommandError
 from redraft.keyspace.replication import Role
+from redraft.shard import speculation_meter
 from redraft.slots import key_slot
 from support.cross_shard import LAYOUTS, A, B, C, key_in, prepared, run, sharded_fleet, start
 from support.effects import apply, drain, record
@@ -241,3 +246,70 @@ def test_emptying_a_source_keeps_the_buckets_that_are_beyond_its_retention():
     history = client("TS.RANGE b - +")
     assert client.pipeline("TS.DEL a 9000000 9000000", "TS.RANGE a - +", "TS.RANGE b - +") == [1, [], history]
     assert len(history) == 26
+
+
+@pytest.mark.parametrize("limit_bytes", range(3000, 3900, 150))
+@pytest.mark.parametrize("overdraft_bytes", [0, speculation_meter.OVERDRAFT_BYTES])
+def test_a_sample_and_its_bucket_are_refused_together(monkeypatch, limit_bytes, overdraft_bytes):
+    client = World().connect()
+    client.pipeline(*rule("a", "b"))
+    monkeypatch.setattr(speculation_meter, "UNCHECKED_BYTES", 0)
+    monkeypatch.setattr(speculation_meter, "MAX_EFFECTS_BYTES", limit_bytes)
+    monkeypatch.setattr(speculation_meter, "OVERDRAFT_BYTES", overdraft_bytes)
+    script = "local n=0 for i=0,19 do if type(redis.pcall('TS.ADD','a',i*10,1))=='number' then n=n+1 end end return n"
+    added = client("EVAL", script, 0)
+    assert 1 < added < 20
+    assert [len(client(f"TS.RANGE {key} - +")) for key in "ab"] == [added, added - 1]
+
+
+def refuse(*_):
+    raise CommandError("ERR refused")
+
+
+def state(client, *names):
+    return client.pipeline(*[f"DUMP {name}" for name in names])
+
+
+@either_shard
+@pytest.mark.parametrize(
+    ("line", "operation"),
+    [
+        (f"TS.ADD {A} 21 1", linking.CLOSE),
+        (f"TS.MADD {A} 21 1", linking.CLOSE),
+        (f"TS.ADD {A} 2 1", linking.UPDATE),
+        (f"TS.DEL {A} 1 1", linking.ERASE),
+        (f"TS.DELETERULE {A} @", linking.SET_SOURCE),
+        (f"TS.CREATERULE {A} {{{A}}}2 AGGREGATION sum 5", linking.SET_SOURCE),
+        (f"RENAME {A} {{{A}}}2", linking.REDIRECT),
+    ],
+)
+def test_a_write_whose_later_step_fails_changes_nothing(monkeypatch, target, line, operation):
+    client = FourShardWorld().connect()
+    client.pipeline(*rule(A, target), f"TS.MADD {A} 1 1 {A} 11 1", f"TS.CREATE {{{A}}}2")
+    before = state(client, A, target, f"{{{A}}}2")
+    monkeypatch.setitem(steps._OPERATIONS, operation, refuse)
+    assert "ERR refused" in repr(client(line.replace("@", target)))
+    assert state(client, A, target, f"{{{A}}}2") == before
+
+
+def test_a_rename_that_fails_keeps_the_rule(monkeypatch):
+    client = World().connect()
+    client.pipeline(*rule("a", "b"), "TS.CREATE c")
+    before = state(client, *"abc")
+    rename = keys._rename
+    monkeypatch.setattr(keys, "_rename", lambda *args, **options: rename(*args, **options) and refuse())
+    assert str(client("RENAME a c")) == "ERR refused"
+    assert state(client, *"abc") == before
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_undoing_a_write_keeps_those_around_it(monkeypatch, in_transaction):
+    client = World().connect()
+    client.pipeline(*rule("a", "b"), "TS.ADD a 1 1")
+    monkeypatch.setitem(steps._OPERATIONS, linking.CLOSE, refuse)
+    script = "redis.call([[INCR]],[[n]]);redis.pcall([[TS.ADD]],[[a]],11,1);return(redis.call([[INCR]],[[n]]))"
+    lines = "INCR n", f"EVAL {script} 0", f"EVAL {script} 0", "TS.MADD a 2 1 a 12 1 a 3 1"
+    replies = client.pipeline("MULTI", *lines, "EXEC")[-1] if in_transaction else client.pipeline(*lines)
+    assert replies[:3] == [1, 3, 5]
+    assert [*map(str, replies[3])] == ["2", "ERR refused", "3"]
+    assert (client("GET n"), sums(client("TS.RANGE b - + LATEST"))) == (b"5", {0: 3})

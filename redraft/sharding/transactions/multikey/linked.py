@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 from redraft.acl.requirements import READ
-from redraft.commands.command import Command, Reply
+from redraft.commands.command import Command, Kind, Reply
 from redraft.commands.unfinished import Steps, finished
+from redraft.errors import CommandError
 from redraft.node.base.coroutines import error_reply
 from redraft.node.resources import NodeResources
 from redraft.node.shard_context import ShardContext
@@ -30,13 +32,27 @@ class _CrossShardCalls:
         self._calls = calls
         self._database = database
         self._may_continue = calls.continuing is not Continuing.NEVER
+        self._writes = 0
 
     @property
     def is_predicting(self) -> bool:
         return self._calls.is_predicting
 
     def call(self, argv: list[bytes]) -> Reply:
-        return self._calls.execute_unnamed(self._calls.table.lookup_logged(argv), argv, self._database)
+        command = self._calls.table.lookup_logged(argv)
+        reply = self._calls.execute_unnamed(command, argv, self._database)
+        self._writes += command.kind is Kind.DATA_WRITE and not isinstance(reply, CommandError)
+        return reply
+
+    @contextmanager
+    def all_or_nothing(self) -> Iterator[None]:
+        writes = self._writes
+        try:
+            yield
+        except CommandError as error:
+            if self._writes != writes:
+                self._calls.refuse_unit(error.text)
+            raise
 
     def call_shards(self, argv_for: Callable[[bool], list[bytes]], key: bytes | None = None) -> list[Reply]:
         calls = self._calls
