@@ -16,12 +16,14 @@ from redraft.commands.replication import MAX_VALUE_BYTES, TOO_MUCH_TO_MOVE
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.keyspace import bulk
+from redraft.keyspace.cold.marker import type_name_of
 from redraft.keyspace.replication import encode
 from redraft.levels import OUTGOING_STREAM
 from redraft.resp.reply import OK, Status
 from redraft.slots import key_slot
 from redraft.values import codec
 from redraft.values.group_table import GroupTable
+from redraft.values.linked import Linked
 from redraft.values.stream import Stream
 from redraft.values.stream_groups import SEEN
 from redraft.values.stream_node import MAX_ID
@@ -42,6 +44,7 @@ class Found(msgspec.Struct, frozen=True, array_like=True):
     size_bytes: int
     record: bytes
     """Empty for a value beyond `STAGED_BYTES`."""
+    type_name: bytes | None = None
 
 
 class Cursor(msgspec.Struct, frozen=True, array_like=True):
@@ -82,10 +85,14 @@ def read_records(context: Context, argv: list[bytes]) -> bytes:
         raise CommandError(TOO_MUCH_TO_MOVE)
     return encode(
         [
-            Found(number, key, size, databases[number].record(key) if size <= STAGED_BYTES else b"")
+            Found(
+                number, key, size, databases[number].record(key) if size <= STAGED_BYTES else b"",
+                type_name_of(stored),
+            )
             for (number, key), size in sizes.items()
+            if (stored := databases[number].stored(key)) is not None
         ]
-    )
+    )  # fmt: skip
 
 
 @_internal(
@@ -148,6 +155,8 @@ def adopt(context: Context, argv: list[bytes]) -> Status:
     deadline_ms = staged.deadline(name)
     staged.take(name)
     context.delete(key)
+    if isinstance(value, Linked):
+        value.place_at(key)
     context.db.put(key, value, keeps_deadline=False)
     if deadline_ms is not None:
         context.db.set_deadline(key, deadline_ms)

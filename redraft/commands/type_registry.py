@@ -82,6 +82,9 @@ class DataType:
     a type with links needs it."""
     rename_linked: Callable[[Any, list[bytes]], Any] | None = None
     """The `follow` of RENAME and RENAMENX for a value that has links (`commands.links`)."""
+    unlink_effect: Callable[[bytes], list[bytes]] | None = None
+    """For a type with links: takes a key, and returns the effect that removes those of its value. That effect must
+    ignore values of other types."""
     own_effects: Mapping[bytes, Callable[[list[bytes]], list[list[bytes]]]] = field(default_factory=dict)
     """The subcommands of REDRAFT that it records as effects, whose first argument is their only key. Each has a
     function that converts a call to those for a Redis replica."""

@@ -124,6 +124,11 @@ def record_pieces(record: bytes) -> Iterator[bytes]:
     return _FrozenString(record).pieces()
 
 
+def tag_of(record: bytes) -> int:
+    """The tag of a record's type."""
+    return record[0] & ~HAS_DEADLINE
+
+
 def deadline_of(record: bytes) -> int | None:
     """A record's deadline in Unix ms, or None."""
     return _DEADLINE.unpack_from(record, 1)[0] if record[0] & HAS_DEADLINE else None

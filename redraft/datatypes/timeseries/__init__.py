@@ -48,6 +48,7 @@ type_registry.register(
         preview_command=(b"TS.REVRANGE", b"-", b"+", b"COUNT", b"100"),
         has_catalog=True,
         rename_linked=linking.rename,
+        unlink_effect=linking.unlink_call,
         own_effects={linking.STEP: linking.step_for_redis, rdb_form.LOAD: rdb_form.load_for_redis},
     )
 )

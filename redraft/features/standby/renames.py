@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain, count
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from redraft.commands.context import Context
 from redraft.commands.effect_calls import KEY_STEPS, RENAMES, Calls, is_move, keys_of_effect, with_key
@@ -19,11 +19,14 @@ from redraft.commands.replication import MAX_VALUE_BYTES, TOO_MUCH_TO_MOVE
 from redraft.commands.staged_values import ADOPT, Found
 from redraft.commands.store_record import STORE
 from redraft.commands.table import CommandTable
+from redraft.commands.type_registry import BY_NAME, BY_TAG, DATA_TYPES, DataType
 from redraft.errors import CommandError
 from redraft.shard.invocation import invoke
 from redraft.shard.source_effects import as_command
 from redraft.sharding.transactions.multikey.effects import spans_shards
 from redraft.slots import key_slot
+from redraft.values import codec
+from redraft.values.linked import Linked
 
 _SCRATCH_KEY = b"value"
 
@@ -36,6 +39,16 @@ class _Lineage:
     large: Found | None = None
     """One of these is its start, unless it did not exist."""
     effects: Calls = field(default_factory=list)
+
+    def relocated(self) -> _Lineage:
+        """The lineage after a COPY or a MOVE, which remove the value's links (`values.linked`)."""
+        types: Iterable[DataType | None]
+        if self.large is not None:
+            types = [BY_NAME.get(self.large.type_name or b"")]
+        else:
+            types = [BY_TAG.get(codec.tag_of(self.record))] if self.record and not self.effects else DATA_TYPES
+        unlinking = [each.unlink_effect(_SCRATCH_KEY) for each in types if each and each.unlink_effect]
+        return replace(self, effects=[*self.effects, *unlinking])
 
 
 class StagedValue(NamedTuple):
@@ -85,7 +98,7 @@ class Renames:
         event = b"copy_to" if name == b"COPY" else b"rename_to"
         if lineage.large is not None:
             write = [*ADOPT, target, self._stage(lineage.large, lineage.effects, target), event]
-        elif record := self._evaluate(lineage):
+        elif record := _placed_at(target, self._evaluate(lineage)):
             write, self._moved_bytes = [*STORE, target, record, b"0", b"g" + event], self._moved_bytes + len(record)
         else:
             return [[b"RENAME", source, source]]  # fails in the same way
@@ -132,14 +145,23 @@ class Renames:
         elif name == b"RENAME":
             own[argv[2]] = own.pop(argv[1], _Lineage())
         elif name == b"COPY":
-            lineage = own.get(argv[1], _Lineage())
-            databases[int(argv[4])][argv[2]] = replace(lineage, effects=[*lineage.effects])
+            databases[int(argv[4])][argv[2]] = own.get(argv[1], _Lineage()).relocated()
         elif is_move(argv):
-            databases[int(argv[2])][argv[1]] = own.pop(argv[1], _Lineage())
+            databases[int(argv[2])][argv[1]] = own.pop(argv[1], _Lineage()).relocated()
         elif argv[:2] == STORE:
             own[argv[2]] = _Lineage(argv[3])
         else:
             own.setdefault(keys[0], _Lineage()).effects.append(argv)
+
+
+def _placed_at(key: bytes, record: bytes) -> bytes:
+    """A record as RENAME and COPY store it under a key."""
+    data_type = BY_TAG.get(codec.tag_of(record)) if record else None
+    if data_type is None or not issubclass(data_type.value_class, Linked):
+        return record
+    value, deadline_ms = codec.decode(record)
+    cast(Linked, value).place_at(key)
+    return codec.encode(value, deadline_ms)
 
 
 def _empty(context: Context) -> None:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.commands import keys
+from redraft.commands import keys, staged_values
 from redraft.datatypes.timeseries import linking
 from redraft.datatypes.timeseries.commands import steps
 from redraft.errors import CommandError
 from redraft.keyspace.replication import Role
-from redraft.shard import speculation_meter
+from redraft.shard import interceptors, speculation_meter
 from redraft.slots import key_slot
 from support.cross_shard import LAYOUTS, A, B, C, key_in, prepared, run, sharded_fleet, start
 from support.effects import apply, drain, record
@@ -313,3 +313,28 @@ def test_undoing_a_write_keeps_those_around_it(monkeypatch, in_transaction):
     assert replies[:3] == [1, 3, 5]
     assert [*map(str, replies[3])] == ["2", "ERR refused", "3"]
     assert (client("GET n"), sums(client("TS.RANGE b - + LATEST"))) == (b"5", {0: 3})
+
+
+@pytest.mark.parametrize("is_staged", [False, True])
+@pytest.mark.parametrize(
+    "lines",
+    [
+        f"COPY {A} {C}",
+        f"MOVE {A} 1; SELECT 1; TS.ADD {A} 15 1; RENAME {A} {C}",
+        f"COPY {A} {NEIGHBOR}; TS.ADD {NEIGHBOR} 15 1; RENAME {NEIGHBOR} {C}",
+        f"TS.ADD {A} 15 1; COPY {B} {C}",
+        f"RENAME {A} {C}",
+    ],
+)
+def test_a_series_that_changes_shards_at_a_standby_has_the_links_of_the_source(monkeypatch, lines, is_staged):
+    monkeypatch.setattr(interceptors, "LARGE_VALUE_BYTES", 0)
+    if is_staged:
+        monkeypatch.setattr(staged_values, "STAGED_BYTES", 0)
+    source, standby = World(), FourShardWorld()
+    assert not apply(standby, role=Role.STANDBY)
+    recorded, client = record(source), source.connect()
+    for batch in [*rule(A, B), f"TS.ADD {A} 1 1"], lines.split("; "), [f"TS.ADD {C} 16 1", f"TS.ADD {C} 30 1"]:
+        client.pipeline(*batch)
+        assert not apply(standby, drain(recorded))
+    reads = [line for number in "01" for line in (f"SELECT {number}", f"DUMP {A}", f"DUMP {B}", f"DUMP {C}")]
+    assert standby.connect().pipeline(*reads) == client.pipeline(*reads)
