@@ -53,7 +53,7 @@ class LinkedReads(LinkedCalls, Protocol):
         """Whether the client's user may read a key."""
 
     def postpone(self) -> None:
-        """Give up the locks, and run again after a while. Never returns."""
+        """Give up the locks, and run again once other clients have had a turn. Never returns."""
 
     def finish(self, steps_for: Callable[[int], Steps]) -> Any:
         """Return the reply that some steps compute. They run in time slices and without locks if they can. In that

@@ -60,6 +60,8 @@ def apply_patch(context: Context, database: Database, key: bytes, patch: bytes, 
         assert value is not None
         database.put(key, value)
         database.mutable(key, -NEVER_MS)
+    if key in (catalog := database.footprint.catalog):
+        catalog.on_added(key)  # an edit may replace the header
     for edit in edits:
         apply(value, edit, context.keyspace.thresholds, offset_ms)
     if isinstance(value, ExpiringHash):

@@ -14,6 +14,7 @@ import msgspec
 from redraft.commands.context import Context
 from redraft.datatypes.timeseries.errors import failure
 from redraft.datatypes.timeseries.series import Labels, Series
+from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.database import Database
 from redraft.slots import key_slot
@@ -21,6 +22,10 @@ from redraft.slots import key_slot
 MIN_INDEXED_KEYS = 500
 BACKLOG_SHARES = 32
 """One attempt of a query indexes this fraction of the changed keys, or `MIN_INDEXED_KEYS` if that is more."""
+UNCHANGED_COST = 1 / 8
+"""The cost, in indexed keys, of finding that a series in memory still has its labels, as after a rollback."""
+BUDGET_MS = 10_000
+"""An index forgets its budget after this long without a query."""
 _INVALID = "failed parsing labels"
 
 
@@ -72,6 +77,26 @@ class LabelIndex:
         self.labels: dict[bytes, Labels] = {}
         """By key, for the series that have any."""
         self._keys: dict[tuple[bytes, bytes], set[bytes]] = {}
+        self._budget = 0
+        self._attempted_ms = 0
+        self._backlog = 0
+        """The number of changed keys at the start of the last attempt, if that left any."""
+
+    def next_budget(self, backlog: int, now_ms: int) -> int:
+        """The number of keys that an attempt may index. It doubles while writes keep up with the attempts. It outlasts
+        a query, because all shards must catch up in the same attempt."""
+        if abs(now_ms - self._attempted_ms) > BUDGET_MS:
+            self._budget = 0
+        elif self._backlog and backlog >= self._backlog - self._budget // 2:
+            self._budget *= 2
+        self._budget = max(self._budget, MIN_INDEXED_KEYS, backlog // BACKLOG_SHARES)
+        self._attempted_ms = now_ms
+        self._backlog = backlog
+        return self._budget
+
+    def on_caught_up(self) -> None:
+        """Record that an attempt has left no changed key."""
+        self._backlog = 0
 
     def update(self, key: bytes, labels: Labels) -> None:
         """Replace the labels of a key."""
@@ -107,14 +132,14 @@ def maybe_matching_keys(context: Context, matchers: list[Matcher]) -> list[bytes
     """The visible keys of the selected database that match a filter, in order. None if the index has made progress but
     is still behind. Raises ColdReadError."""
     database = context.db
-    if not _catch_up(database):
+    if not _catch_up(database, context.now_ms):
         return None
     keys = database.existing(sorted(database.footprint.catalog.index.find(matchers)), context.now_ms)
     hidden = context.keyspace.hidden()
     return [key for key in keys if key_slot(key) not in hidden] if hidden else keys
 
 
-def _catch_up(database: Database) -> bool:
+def _catch_up(database: Database, now_ms: int) -> bool:
     """Index some changed keys, and return whether none remain. Those that the running speculation has written are all
     indexed, because its rollback changes them again."""
     catalog = database.footprint.catalog
@@ -122,17 +147,31 @@ def _catch_up(database: Database) -> bool:
         catalog.index = LabelIndex()
         catalog.changed = set(catalog)
     changed = catalog.changed
-    speculative = changed & database.dirty if database.set_aside is not None else set()
-    changed -= speculative
-    count = min(len(changed), max(MIN_INDEXED_KEYS, len(changed) // BACKLOG_SHARES))
-    keys = [*speculative, *[changed.pop() for _ in range(count)]]
-    try:
-        while keys:
-            catalog.index.update(keys[-1], _labels_at(database, keys[-1]))
-            keys.pop()
-    finally:
-        changed.update(keys)
+    index = catalog.index
+    for key in changed & database.dirty if database.set_aside is not None else ():
+        _index_key(database, index, key)
+        changed.discard(key)
+    budget = index.next_budget(len(changed), now_ms)
+    while changed and budget > 0:
+        key = changed.pop()
+        try:
+            budget -= _index_key(database, index, key)
+        except BaseException:
+            changed.add(key)
+            raise
+    if not changed:
+        index.on_caught_up()
     return not changed
+
+
+def _index_key(database: Database, index: LabelIndex, key: bytes) -> float:
+    """Bring the index up to date for a key, and return the cost. Raises ColdReadError."""
+    was_cold = type(database.stored(key)) is Cold
+    labels = _labels_at(database, key)
+    if labels == index.labels.get(key, ()):
+        return 1 if was_cold else UNCHANGED_COST
+    index.update(key, labels)
+    return 1
 
 
 def _labels_at(database: Database, key: bytes) -> Labels:

@@ -83,9 +83,12 @@ class WaitingTime(msgspec.Struct, eq=False):
         self.abandoned_ticks += ticks if self.abandoned_ticks else 1
         self.is_abandoned = self.abandoned_ticks * tick_ms > limit_ms
 
-    def delay(self) -> None:
-        """Keep the operation from starting until `end_delay`."""
+    def delay(self, *, backs_off: bool = True) -> None:
+        """Keep the operation from starting until `end_delay`. Unless it `backs_off`, the delay is as short as a first
+        one."""
         self.is_delayed = True
+        if not backs_off:
+            self.delay_ns = 0
 
     def next_delay_ns(self) -> int:
         """Return the length of the delay that begins now."""

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
+from redraft.commands.slot_patches import apply_patch, patches_of
 from redraft.datatypes.timeseries import labels
 from redraft.keyspace.cold.marker import Cold
+from redraft.values.paged.edits import SetState
 from support.cross_shard import LAYOUTS, A, B, C, D, run, sharded_fleet
 from support.fleet import say
+from support.pages import PagedShell
+from support.shards import FourShardWorld
 from support.world import World
 
 
@@ -111,3 +116,55 @@ def test_a_cluster_aware_client_can_follow_a_rule_to_another_shard():
     )
     assert [(time_ms, float(value)) for time_ms, value in replies[3]] == [(0, 5), (10, 2)]
     assert A.encode() in replies[4]
+
+
+def attempts(world, between=lambda _: None):
+    """The reply of a query, and the number of times that it was still unanswered after 5 ms."""
+    client = world.connect()
+    client.ask("TS.QUERYINDEX n=1")
+    for count in range(30):
+        world.settle()
+        if replies := client.replies():
+            return replies[0], count
+        between(count)
+        world.advance(5)
+    pytest.fail("the query is not answered")
+
+
+def test_the_first_query_does_not_wait_longer_and_longer_between_its_steps(monkeypatch):
+    monkeypatch.setattr(labels, "MIN_INDEXED_KEYS", 4)
+    world = World()
+    world.connect().pipeline(*[f"TS.CREATE s{number} LABELS n {number}" for number in range(80)])
+    assert attempts(world) == ([b"s1"], 19)
+
+
+@pytest.mark.parametrize("layout", [World, FourShardWorld])
+@pytest.mark.parametrize("write", ["TS.ADD s{0} {1} 1", "TS.ALTER s{0} LABELS n {0} round {1}"])
+def test_steady_writes_do_not_starve_a_query(monkeypatch, layout, write):
+    monkeypatch.setattr(labels, "MIN_INDEXED_KEYS", 1)
+    world = layout()
+    client = world.connect()
+    for number in range(40):
+        client.pipeline(
+            f"TS.CREATE s{number} LABELS n {number}",
+            f"TS.CREATE {{s{number}}}d",
+            f"TS.CREATERULE s{number} {{s{number}}}d AGGREGATION sum 999",
+        )
+    reply, _ = attempts(world, lambda count: client.pipeline(*[write.format(number, count) for number in range(40)]))
+    assert reply == [b"s1"]
+
+
+def test_the_index_follows_a_patch_of_a_migration():
+    shell = PagedShell()
+    shell.run("TS.CREATE k CHUNK_SIZE 48 LABELS a old")
+    shell("TS.MADD", *[word for time_ms in range(200) for word in ("k", time_ms, 1)])
+    shell.image.settle()
+
+    def found():
+        return [labels.maybe_matching_keys(shell.context, labels.parse_filter([each])) for each in (b"a=old", b"a=new")]
+
+    assert found() == [[b"k"], []]
+    header = msgspec.structs.replace(shell.stored(b"k").header, labels=((b"a", b"new"),))
+    for patch in patches_of([SetState(msgspec.msgpack.encode(header))], None, 9, 9999):
+        apply_patch(shell.context, shell.context.db, b"k", patch, 0)
+    assert found() == [[], [b"k"]]

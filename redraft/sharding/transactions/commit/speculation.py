@@ -17,7 +17,7 @@ from redraft.sharding.transactions.commit.lock_set import LockSet
 from redraft.sharding.transactions.execution import Execution
 from redraft.sharding.transactions.footprint import keys_by_shard
 from redraft.sharding.transactions.operation import Operation
-from redraft.sharding.transactions.prediction.calls import Postponed, RunAborted
+from redraft.sharding.transactions.prediction.calls import Paused, Postponed, RunAborted
 from redraft.sharding.transactions.prediction.coverage import Coverage, MissingLock
 from redraft.sharding.transactions.prediction.remote_shard import RemoteShard
 
@@ -114,7 +114,7 @@ class Speculation:
                 if postponed.args:
                     self._bypassed.update(postponed.args)
                     continue
-                operation.waiting_time.delay()
+                operation.waiting_time.delay(backs_off=not isinstance(postponed, Paused))
                 raise RestartError from None
             except RunAborted:
                 continue  # a unit was refused, and the next run skips it

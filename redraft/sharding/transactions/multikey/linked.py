@@ -13,7 +13,7 @@ from redraft.errors import CommandError
 from redraft.node.base.coroutines import error_reply
 from redraft.node.resources import NodeResources
 from redraft.node.shard_context import ShardContext
-from redraft.sharding.transactions.prediction.calls import Continuation, Continuing, Postponed, ShardCalls
+from redraft.sharding.transactions.prediction.calls import Continuation, Continuing, Paused, ShardCalls
 
 log = logging.getLogger("redraft.node")
 
@@ -66,7 +66,7 @@ class _CrossShardCalls:
         return session is None or session.permissions is None or session.permissions.allows_key(key, READ)
 
     def postpone(self) -> None:
-        raise Postponed
+        raise Paused
 
     def finish(self, steps_for: Callable[[int], Steps]) -> Reply:
         session = self._calls.session

@@ -30,6 +30,10 @@ class Postponed(RunAborted):
     name shards, only their local replicas are not ready, and it continues with their leaders instead."""
 
 
+class Paused(Postponed):
+    """The operation has itself done a part of the work that it needs, so waiting longer would not help."""
+
+
 class Continuation:
     """Stands for a reply that is computed after the commit, without locks."""
 
