@@ -5,6 +5,8 @@ Nothing here touches a destination. The changes are calls for `linking`, each of
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from redraft.datatypes.timeseries import linking
 from redraft.datatypes.timeseries.chunks import MAX_MS, Sample
 from redraft.datatypes.timeseries.rules import NO_TIME, Aggregator, Rule
@@ -23,18 +25,20 @@ def changes_destinations(header: Header, time_ms: int) -> bool:
     return any(NO_TIME < rule.open_ms < rule.start_of(time_ms) for rule in header.rules)
 
 
-def on_appended(header: Header, sample: Sample) -> Changes:
-    """Account for a sample that follows all others."""
+def on_appended(header: Header, sample: Sample, *, is_first: bool) -> Changes:
+    """Account for a sample that follows all others, or `is_first` of its series."""
     changes = []
     rules = []
     for old in header.rules:
         rule = old
+        is_complete = old.before_last is not None
         if (start_ms := old.start_of(sample[0])) > old.open_ms:
             if old.has_value():
                 changes.append(linking.put_call(linking.CLOSE, old, header.key, old.value(sample)))
             summary = old.summary
             rule = old.opened(start_ms, None if summary.last_ms == NO_TIME else (summary.last_ms, summary.last))
-        rules.append(rule.extended([sample[0]], [sample[1]]))
+            is_complete = is_first or old.open_ms != NO_TIME
+        rules.append(rule.with_last(sample) if is_complete else rule.extended([sample[0]], [sample[1]]))
     header.rules = tuple(rules)
     return changes
 
@@ -47,12 +51,15 @@ def on_upserted(series: Series, time_ms: int) -> Changes:
     changes = []
     rules = []
     for rule in header.rules:
-        bucket = _recomputed(series, rule, time_ms)
-        if time_ms >= rule.start_of(last[0]):
-            rules.append(bucket)
-        else:
-            rules.append(rule)
+        open_ms = rule.start_of(last[0])
+        if time_ms < open_ms:
+            rules.append(_after_earlier_change(rule))
+            bucket = _recomputed(series, rule, time_ms)
             changes += [_update(series, bucket)] if bucket.has_value() else []
+        elif time_ms == last[0] and rule.before_last and rule.open_ms == open_ms >= header.retained_from_ms():
+            rules.append(replace(rule, summary=rule.before_last).with_last(last))
+        else:
+            rules.append(_reopened(series, rule, last))
     header.rules = tuple(rules)
     return changes
 
@@ -72,7 +79,7 @@ def on_deleted(series: Series, from_ms: int, to_ms: int) -> Changes:
             rules.append(rule.opened(NO_TIME, None))
             continue
         open_ms = rule.start_of(last[0])
-        rules.append(_recomputed(series, rule, open_ms) if to_ms >= open_ms else rule)
+        rules.append(_reopened(series, rule, last) if to_ms >= open_ms else _after_earlier_change(rule))
         if open_ms < min(first_ms, rule.open_ms):
             changes.append(linking.erase_call(rule, header.key, open_ms, open_ms))
         buckets = [_recomputed(series, rule, start) for start in sorted({first_ms, final_ms}) if start < open_ms]
@@ -81,12 +88,22 @@ def on_deleted(series: Series, from_ms: int, to_ms: int) -> Changes:
     return changes
 
 
-def _recomputed(series: Series, rule: Rule, time_ms: int) -> Rule:
-    """A rule whose open bucket is that of a timestamp, with all its samples that the series retains."""
+def _after_earlier_change(rule: Rule) -> Rule:
+    """A rule after a change before its open bucket. TWA depends on the sample that precedes a bucket."""
+    return replace(rule, before_last=None) if rule.aggregator is Aggregator.TWA else rule
+
+
+def _reopened(series: Series, rule: Rule, last: Sample) -> Rule:
+    """A rule whose open bucket is computed again, and is that of the series's last sample."""
+    return _recomputed(series, rule, last[0], last[0] - 1).with_last(last)
+
+
+def _recomputed(series: Series, rule: Rule, time_ms: int, to_ms: int = MAX_MS) -> Rule:
+    """A rule whose open bucket is that of a timestamp, with its samples up to `to_ms` that the series retains."""
     start_ms = rule.start_of(time_ms)
     bucket = rule.opened(start_ms, series.number_before(start_ms) if rule.aggregator is Aggregator.TWA else None)
     for times, values in series.samples(
-        max(start_ms, series.header.retained_from_ms()), min(MAX_MS, rule.end_of(time_ms) - 1)
+        max(start_ms, series.header.retained_from_ms()), min(to_ms, rule.end_of(time_ms) - 1)
     ):
         bucket = bucket.extended(times, values)
     return bucket

@@ -4,7 +4,8 @@ These calls are `REDRAFT SERIES-HEAD key`, which reads a header, and the *steps*
 `commands/steps.py` has their handlers. Steps are logged, and are the effects for standbys.
 
 A rule counts only if its destination names its source. So deleting or overwriting either key ends the rule, although
-the other key is not changed. A source drops such a rule when it next closes a bucket.
+the other key is not changed. A source drops such a rule when it next closes a bucket, or when it would refuse a
+TS.DEL.
 
 A reply starts with the `fingerprint` of its call, so that a predicted reply of another call is not acted on.
 """
@@ -109,6 +110,8 @@ def step_for_redis(argv: list[bytes]) -> list[list[bytes]]:
     _, _, key, operation, *words = argv
     if operation.startswith(b"TS."):
         return [[operation, key, *words]]
+    if operation == FORGET_RULE:
+        return [[b"TS.INFO", key]]  # makes Redis drop the rule too, which could otherwise refuse a TS.DEL
     if operation == ADD_RULE:
         return [[b"TS.CREATERULE", key, words[0], b"AGGREGATION", *words[1:]]]
     return [[b"TS.DELETERULE", key, *words]] if operation == DROP_RULE else []
@@ -169,6 +172,16 @@ def write_samples(calls: LinkedCalls, argv: list[bytes]) -> Any:
         for destination in dict.fromkeys(ended):
             _write(calls, step(key, FORGET_RULE, destination))
     return reply
+
+
+def forget_ended_rules(calls: LinkedCalls, key: bytes) -> bool:
+    """Drop the rules of a series that no longer count, and return whether it had any."""
+    header = required(heads(calls, [key])[key])
+    _, rules = confirmed(key, header, heads(calls, linked_keys(header)))
+    ended = {rule.destination for rule in header.rules} - {rule.destination for rule in rules}
+    for destination in sorted(ended):
+        _write(calls, step(key, FORGET_RULE, destination))
+    return bool(ended)
 
 
 def write_each(calls: LinkedCalls, argv: list[bytes]) -> list[Any]:

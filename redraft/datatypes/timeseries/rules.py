@@ -103,6 +103,9 @@ class Rule(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The start of the open bucket, which is not in the destination yet."""
     summary: Summary = Summary()
     """That of the open bucket."""
+    before_last: Summary | None = None
+    """The summary without the source's last sample, by which that can be replaced. None unless the summary is known to
+    cover all the source's samples in the bucket."""
 
     def start_of(self, time_ms: int) -> int:
         """The start of the bucket of a timestamp. A bucket that would start before 0 starts at 0."""
@@ -115,7 +118,7 @@ class Rule(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def opened(self, start_ms: int, previous: Sample | None) -> Rule:
         """The rule with an empty open bucket, which follows a sample."""
         summary = Summary() if previous is None else Summary(last_ms=previous[0], last=previous[1])
-        return replace(self, open_ms=start_ms, summary=summary)
+        return replace(self, open_ms=start_ms, summary=summary, before_last=None)
 
     def extended(self, times: Sequence[int], values: Sequence[float]) -> Rule:
         """The rule with further samples in its open bucket."""
@@ -144,6 +147,10 @@ class Rule(msgspec.Struct, frozen=True, array_like=True, gc=False):
             area_from_ms=area_from_ms,
         )
         return replace(self, summary=summary)
+
+    def with_last(self, sample: Sample) -> Rule:
+        """Like `extended` for the source's last sample, if the summary covers all earlier ones of the bucket."""
+        return replace(self.extended([sample[0]], [sample[1]]), before_last=self.summary)
 
     def _area_with(self, times: Sequence[int], values: Sequence[float]) -> tuple[float, int]:
         old = self.summary

@@ -34,7 +34,7 @@ COMPRESSED_SAMPLE_BYTES = 4
 """The size that a compressed sample is assumed to have, for CHUNK_SIZE."""
 LABEL_BYTES = 250
 """About the memory of a label besides its text, with its entry in the index."""
-RULE_BYTES = 400
+RULE_BYTES = 700
 
 
 class Policy(enum.IntEnum):

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 
 from redraft.commands import keys, staged_values
-from redraft.datatypes.timeseries import linking
+from redraft.datatypes.timeseries import chunks, compaction, linking
 from redraft.datatypes.timeseries.commands import steps
+from redraft.datatypes.timeseries.rules import BY_WORD
 from redraft.errors import CommandError
 from redraft.keyspace.replication import Role
 from redraft.shard import interceptors, speculation_meter
@@ -338,3 +341,35 @@ def test_a_series_that_changes_shards_at_a_standby_has_the_links_of_the_source(m
         assert not apply(standby, drain(recorded))
     reads = [line for number in "01" for line in (f"SELECT {number}", f"DUMP {A}", f"DUMP {B}", f"DUMP {C}")]
     assert standby.connect().pipeline(*reads) == client.pipeline(*reads)
+
+
+@either_shard
+def test_only_a_rule_that_counts_refuses_a_deletion_beyond_the_retention(fleet, target):
+    run(fleet, *rule(A, target), f"TS.ALTER {A} RETENTION 2", f"TS.ADD {A} 1005 1")
+    assert "beyond the series retention" in str(run(fleet, f"TS.DEL {A} 1005 1005")[0])
+    assert run(fleet, f"DEL {target}", f"TS.DEL {A} 1005 1005") == [1, 1]
+
+
+@pytest.mark.parametrize("word", [word.decode() for word in BY_WORD])
+def test_replacing_the_last_sample_reads_no_bucket_and_gives_the_same_results(monkeypatch, word):
+    client, random = World().connect(), Random(word)
+    for key in "ab":
+        client.pipeline(f"TS.CREATE {key}", f"TS.CREATE {key}2", f"TS.CREATERULE {key} {key}2 AGGREGATION {word} 10")
+    monkeypatch.delattr(compaction, "_recomputed")
+    for time_ms in range(3, 40, 2):
+        value = random.choice([random.random(), random.random(), "nan"])
+        replaced = [] if value == "nan" else [value, 1e300]  # twa uses the first for the bucket that it closes
+        client.pipeline(*[f"TS.ADD a {time_ms} {each} ON_DUPLICATE LAST" for each in [*replaced, value]])
+        client(f"TS.ADD b {time_ms} {value}")
+    assert client("TS.RANGE a2 - + LATEST") == client("TS.RANGE b2 - + LATEST") != []
+
+
+@pytest.mark.parametrize("loads", [False, True])
+def test_replacing_the_last_sample_includes_those_that_the_rule_has_not_seen(loads):
+    client = World().connect()
+    client.pipeline("TS.CREATE b", "TS.CREATE a", *([] if loads else ["TS.MADD a 1 1 a 2 1"]), rule("a", "b")[2])
+    if loads:
+        client("TS.ADD a 1 1")
+        client("REDRAFT", "LOAD-SERIES", "a", chunks.pack_raw([2], [1.0]))
+    client.pipeline("TS.ADD a 3 1", "TS.INCRBY a 1 TIMESTAMP 3", "TS.INCRBY a 1 TIMESTAMP 3")
+    assert sums([client("TS.GET b LATEST")]) == {0: 5}

@@ -81,7 +81,10 @@ def _store(
     else:
         series.put(time_ms, value)
     if header.rules:
-        found = compaction.on_appended(header, sample) if is_append else compaction.on_upserted(series, time_ms)
+        if is_append:
+            found = compaction.on_appended(header, sample, is_first=last is None)
+        else:
+            found = compaction.on_upserted(series, time_ms)
         if changes is not None:
             changes += found
     return None
@@ -153,7 +156,7 @@ def _delete(context: Context, argv: list[bytes], changes: Changes | None) -> Rep
     series = existing(context, key)
     header = series.header
     if any(rule.start_of(from_ms) < header.retained_from_ms() for rule in header.rules):
-        raise CommandError(BEYOND_RETENTION)
+        raise CommandError(NEEDS_LINKS if changes is None else BEYOND_RETENTION)
     if not header.tail or from_ms > to_ms:
         return 0
     if not header.rules and next(series.samples(from_ms, to_ms), None) is None:
@@ -191,10 +194,21 @@ def _add_each(calls: LinkedCalls, argv: list[bytes]) -> Reply:
     return linking.write_each(calls, argv)
 
 
+@linking.follower
+def _delete_linked(calls: LinkedCalls, argv: list[bytes]) -> Reply:
+    """Execute TS.DEL, which only the rules that still count may refuse."""
+    try:
+        return linking.write_samples(calls, argv)
+    except CommandError as error:
+        if error.text != BEYOND_RETENTION or not linking.forget_ended_rules(calls, argv[1]):
+            raise
+    return linking.write_samples(calls, argv)
+
+
 _sample_command = partial(
     series_command, keys=(1, 1, 1), effect=Effect.BY_HANDLER, growth=LINKS, traits="light",
     links=Links(follow=linking.write_samples, keys=slice(1, 2), concerns=_has_rules),
-    complexity="O(M) where M is the number of rules. A sample that is not the newest also costs one bucket of each.",
+    complexity="O(M) where M is the number of rules. A sample before the newest also costs one bucket of each.",
 )  # fmt: skip
 
 
@@ -253,6 +267,7 @@ def decrement(context: Context, argv: list[bytes]) -> Reply:
     "TS.DEL", 4, "write", summary="Delete the samples in a range of timestamps", access="RW delete",
     syntax="key from:integer to:integer", events="d ts.del", traits="",
     complexity="O(N) where N is the number of chunks in the range, and two buckets for each rule.",
+    links=Links(follow=_delete_linked, keys=slice(1, 2), concerns=_has_rules),
 )  # fmt: skip
 def delete(context: Context, argv: list[bytes]) -> Reply:
     return _delete(context, argv, None)

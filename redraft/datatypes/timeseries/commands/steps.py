@@ -170,5 +170,6 @@ def load_samples(context: Context, argv: list[bytes]) -> Reply:
     if raw := chunks.pack_raw(times[start:], values[start:]):
         context.db.begin_change(key, series)
         series.append(raw)
+        series.header.rules = tuple(replace(rule, before_last=None) for rule in series.header.rules)
         context.add_effect(b"REDRAFT", LOAD, key, raw, needs=MODULES | TRANSLATION)
     return len(times) - start
