@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from redraft.commands.command import RefusedWriteError
 from redraft.datatypes.timeseries import chunks, gorilla
-from redraft.datatypes.timeseries.chunks import MAX_MS, RAW, Samples, canonical
+from redraft.datatypes.timeseries.chunks import MAX_MS, RAW, canonical
 from redraft.datatypes.timeseries.rdb_rules import read_rule, rule_items
 from redraft.datatypes.timeseries.series import MAX_CHUNK_BYTES, Header, Policy, Series
 from redraft.rdb import module_items as items
@@ -44,6 +44,10 @@ EXPORTED_CHUNKS = 8
 """A compressed chunk for Redis is made of this many of ours."""
 MAX_CHUNK_SAMPLES = 4 * MAX_CHUNK_BYTES * 2
 """The samples of two bits each in a chunk of twice the largest size, to which insertions may extend one."""
+CHECKED_SAMPLES = 16_384
+"""A payload with at most this many samples is decoded, and so validated, before it is logged."""
+CHUNK_OVERHEAD_BYTES = 80
+"""The memory of a stored chunk, apart from its samples."""
 _UNCOMPRESSED = 1
 _COMPRESSED = 2
 _INVALID = "a time series is invalid"
@@ -146,9 +150,20 @@ def value_of(content: SeriesContent) -> Series:
 
 
 def restored_bytes(body: bytes, _size: int) -> int:
-    """The memory of an encoded series, which may be sixty times its size. Raises RefusedWriteError if it is invalid."""
+    """The memory of an encoded series, which may be sixty times its size. For a large one, this is an upper bound from
+    the counts of its chunks. Raises RefusedWriteError if it is found to be invalid."""
     try:
-        return _read(Reader(body[PREFIX_BYTES:]), _version_of(body)).series.memory_bytes()
+        version = _version_of(body)
+        source = ItemReader(Reader(body[PREFIX_BYTES:]))
+        empty = Series(header := _read_header(source, version))
+        samples = sum([
+            _compressed_chunk(source).samples if header.is_compressed else len(_raw_chunk(source)) // RAW.size
+            for _ in range(source.unsigned())
+        ])  # fmt: skip
+        source.end()
+        if samples <= CHECKED_SAMPLES:
+            return _read(Reader(body[PREFIX_BYTES:]), version).series.memory_bytes()
+        return empty.memory_bytes() + RAW.size * samples + CHUNK_OVERHEAD_BYTES * (samples // empty.chunk_samples() + 1)
     except PayloadError:
         raise RefusedWriteError(BAD_DATA) from None
 
@@ -197,7 +212,9 @@ def _read(reader: Reader, version: int) -> SeriesContent:
     series = Series(replace(header, retention_ms=0))
     previous_ms = -1
     for _ in range(source.unsigned()):
-        times, values = _read_compressed(source) if header.is_compressed else _read_raw(source)
+        times, values = (
+            gorilla.decode(_compressed_chunk(source)) if header.is_compressed else chunks.unpack_raw(_raw_chunk(source))
+        )
         if not all(map(lt, [previous_ms, *times], times)):
             raise PayloadError("the timestamps of a time series do not ascend")
         if times:
@@ -231,19 +248,19 @@ def _read_header(source: ItemReader, version: int) -> Header:
     return header
 
 
-def _read_raw(source: ItemReader) -> Samples:
+def _raw_chunk(source: ItemReader) -> bytes:
     _, count, _, data = source.unsigned(), source.unsigned(), source.unsigned(), source.string()
     if count * RAW.size > len(data):
         raise PayloadError(_INVALID)
-    return chunks.unpack_raw(data[: count * RAW.size])
+    return data[: count * RAW.size]
 
 
-def _read_compressed(source: ItemReader) -> Samples:
+def _compressed_chunk(source: ItemReader) -> gorilla.Chunk:
     numbers = [source.unsigned() for _ in gorilla.Chunk._fields[:-1]]
     chunk = gorilla.Chunk._make([*numbers, source.string()])
-    if chunk.samples > MAX_CHUNK_SAMPLES:
+    if chunk.samples > min(MAX_CHUNK_SAMPLES, 4 * len(chunk.data) + 1):
         raise PayloadError(_INVALID)
-    return gorilla.decode(chunk)
+    return chunk
 
 
 RDB_TYPE = ModuleType(TYPE_NAME, (6, 7, 8, VERSION), _read)

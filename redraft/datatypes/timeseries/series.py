@@ -163,7 +163,8 @@ class Series(Composite[Header], Linked):
 
     # Writing.
 
-    def _chunk_samples(self) -> int:
+    def chunk_samples(self) -> int:
+        """The number of samples in a new chunk."""
         header = self.header
         return min(MAX_SAMPLES, header.chunk_bytes // (COMPRESSED_SAMPLE_BYTES if header.is_compressed else RAW.size))
 
@@ -172,7 +173,7 @@ class Series(Composite[Header], Linked):
         header = self.header
         header.tail += raw
         size = len(header.tail)
-        if size > MIN_CHUNK_BYTES and size > (full := RAW.size * self._chunk_samples()):
+        if size > MIN_CHUNK_BYTES and size > (full := RAW.size * self.chunk_samples()):
             end = (size - 1) // full * full
             pieces = [chunks.unpack_raw(header.tail[start : start + full]) for start in range(0, end, full)]
             self.chunks.extend([chunks.pack(*piece, compresses=header.is_compressed) for piece in pieces])

@@ -134,3 +134,14 @@ def test_a_restored_rule_may_disagree_with_the_samples(aggregator):
         data = payload.seal(rdb_form.SeriesContent(Series(Header(key=b"k", rules=(rule,)))).encode())
         client("RESTORE", "k", 0, data, "REPLACE")
         assert client.pipeline(f"TS.ADD k {time_ms} 1", "TS.ADD k 300 1") == [time_ms, 300]
+
+
+@pytest.mark.parametrize("settings", [{}, {"chunk_bytes": 48}, {"chunk_bytes": 48, "is_compressed": False}])
+def test_a_large_payload_is_estimated_without_decoding_its_samples(monkeypatch, settings):
+    random, series = Random(1), Series(Header(**settings))
+    times = sorted(random.sample(range(1 << 60), rdb_form.CHECKED_SAMPLES + 1))
+    series.append(chunks.pack_raw(times, [random.random() for _ in times]))
+    body = rdb_form.SeriesContent(series).encode()
+    monkeypatch.delattr(gorilla, "decode")
+    monkeypatch.delattr(chunks, "unpack_raw")
+    assert series.memory_bytes() <= rdb_form.restored_bytes(body, len(body)) < 1.5 * series.memory_bytes()
