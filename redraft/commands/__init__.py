@@ -61,10 +61,10 @@ arguments, and `context.Context` is what a handler can do. Some types have helpe
 * If a command accesses keys that it does not name, or another database, declare `footprint` (`footprint.py`). WATCH,
   locks, tracking and prefetch rely on it, and the simulator checks it.
 * If a value decides which other keys a command uses, as a compaction rule does, declare `links` (`links.py`).
-* A read that can take long may return the steps that compute its reply from a snapshot (`unfinished.py`).
+* A read that can take long may return the steps that compute its reply (`unfinished.py`) from a snapshot
+  (`snapshots.py`).
 * A command whose keys are in several shards runs on copies of their values. `sharding/transactions/multikey/` has
   cheaper strategies for some commands.
-* A read that scans a whole large value can run in time slices, on a snapshot (`unfinished.py`).
 * An `admin` command is refused to anonymous clients at an isolated node (docs/users.md), unless it has the trait
   `while_unconfirmed` or `shows_credentials`.
 * A command that inspects or controls the server must cover all processes at a shared port. Declare one node's share as

@@ -52,6 +52,9 @@ class LinkedReads(LinkedCalls, Protocol):
     def may_read(self, key: bytes) -> bool:
         """Whether the client's user may read a key."""
 
+    def exceeds_reply_limit(self, size: int) -> bool:
+        """Whether a reply of this many bytes is too large."""
+
     def postpone(self) -> None:
         """Give up the locks, and run again once other clients have had a turn. Never returns."""
 

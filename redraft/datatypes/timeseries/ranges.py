@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import weakref
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import TypeAlias, TypeVar
@@ -17,14 +16,14 @@ from redraft.datatypes.timeseries.range_query import RangeQuery
 from redraft.datatypes.timeseries.rules import Aggregator
 from redraft.datatypes.timeseries.series import Series
 from redraft.errors import CommandError
-from redraft.keyspace.cold.stored_pages import StoredPages
 from redraft.resp.budget import TOO_LARGE
-from redraft.values.btree.paged import Paged
 
-SNAPSHOT_LOST = "TRYAGAIN the replica's data was replaced during the query"
 TIMESTAMP_REPLY_BYTES = 16
 VALUE_REPLY_BYTES = 8
 """About the least that a reply takes for each timestamp and each value."""
+STRUCTURED_ROW_BYTES = 240
+STRUCTURED_VALUE_BYTES = 150
+"""About the memory of each row and each value of a reply that is not encoded at once, as in a script."""
 MAX_REPLY_BYTES = 1 << 30
 """The limit where a client has none, since EMPTY can ask for any number of buckets."""
 MERGED_SAMPLES = 16_384
@@ -36,45 +35,28 @@ Result = list[Block]
 """The rows for one series. No block is empty."""
 
 
-class Snapshot:
-    """A series at one instant. Its pages stay readable for as long as this object exists."""
-
-    def __init__(self, series: Series, pages: StoredPages) -> None:
-        self.series = series.copy()
-        self._pages = pages
-        self._rewrites = pages.rewrites
-        if isinstance(self.series, Paged):
-            pin = (object(), None)
-            pages.pins[pin] = [self.series]
-            weakref.finalize(self, pages.pins.pop, pin, None)
-
-    def require_pages(self) -> None:
-        """Raise CommandError if the series can no longer be read."""
-        if self._pages.rewrites != self._rewrites and isinstance(self.series, Paged):
-            raise CommandError(SNAPSHOT_LOST)
-
-
 class Allowance:
     """Counts the rows of a command's results against the limit for its reply."""
 
-    def __init__(self, exceeds_limit: Callable[[int], bool]) -> None:
+    def __init__(self, exceeds_limit: Callable[[int], bool], *, is_structured: bool = False) -> None:
         self._exceeds_limit = exceeds_limit
+        self._row_bytes = STRUCTURED_ROW_BYTES if is_structured else TIMESTAMP_REPLY_BYTES
+        self._value_bytes = STRUCTURED_VALUE_BYTES if is_structured else VALUE_REPLY_BYTES
         self._size_bytes = 0
 
     def charge(self, block: Block) -> None:
         """Raise CommandError if the reply is too large with this block."""
-        self._size_bytes += TIMESTAMP_REPLY_BYTES * len(block.times) + VALUE_REPLY_BYTES * block.values.size
+        self._size_bytes += self._row_bytes * len(block.times) + self._value_bytes * block.values.size
         if self._size_bytes > MAX_REPLY_BYTES or self._exceeds_limit(self._size_bytes):
             raise CommandError(TOO_LARGE)
 
 
-def run(snapshot: Snapshot, query: RangeQuery, latest: Sample | None, allowance: Allowance) -> Computation[Result]:
+def run(series: Series, query: RangeQuery, latest: Sample | None, allowance: Allowance) -> Computation[Result]:
     """Execute a query. `latest` is a sample that counts as the series's last, if it follows the others."""
     result: Result = []
     remaining = query.count
-    steps = _rows(snapshot.series, query, latest)
+    steps = _rows(series, query, latest)
     while remaining != 0:
-        snapshot.require_pages()
         with np.errstate(all="ignore"):
             block = next(steps, None)
         if block is None:

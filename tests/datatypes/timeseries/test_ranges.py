@@ -8,12 +8,16 @@ from random import Random
 
 import pytest
 
+from redraft.commands.snapshots import RELOADED, on_snapshots
+from redraft.commands.unfinished import finished
 from redraft.datatypes.timeseries import aggregation, chunks, columns, ranges
 from redraft.datatypes.timeseries.rules import BY_WORD, Rule
+from redraft.errors import CommandError
 from redraft.node.sessions.incremental import SLICE_NS
 from redraft.resp.budget import TOO_LARGE
 from redraft.resp.encoder import encode
-from support.pages import BareShell
+from support.pages import BareShell, PagedShell
+from support.shards import FourShardWorld
 from support.tries import tries
 from support.world import World
 
@@ -136,3 +140,61 @@ def test_a_long_query_sees_one_instant_while_others_are_served(query):
     world.settle()
     assert reader.replies() == [expected, 0]
     assert not world.node.first_shard.shard.keyspace.cold_store.pages.pins
+
+
+@pytest.mark.parametrize("layout", [World, FourShardWorld])
+@pytest.mark.parametrize(
+    "query",
+    [
+        "TS.RANGE k - + @",
+        "TS.RANGE k - + LATEST @",
+        "TS.MRANGE - + @ FILTER a=b",
+        "TS.MRANGE - + @ FILTER a=b GROUPBY a REDUCE count",
+    ],
+)
+def test_a_reply_that_is_not_encoded_at_once_is_charged_for_its_objects(monkeypatch, layout, query):
+    monkeypatch.setattr(ranges, "MAX_REPLY_BYTES", 100_000)
+    client = layout().connect()
+    client.pipeline("TS.ADD k 0 1 LABELS a b", "TS.ADD k 1000 1")
+    query = query.replace("@", "AGGREGATION sum 1 EMPTY")
+    assert isinstance(client(query), list)
+    if query.startswith("TS.RANGE k - + AGGREGATION"):  # a coordinator encodes the others in steps, after the commit
+        assert TOO_LARGE in repr(client.pipeline("MULTI", query, "EXEC")[-1])
+    assert TOO_LARGE in str(client("EVAL", "return redis.call(unpack(ARGV))", 0, *query.split()))
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.parametrize("query", ["TS.MGET WITHLABELS FILTER a=b", "TS.MRANGE 5 6 WITHLABELS FILTER a=b"])
+def test_the_reply_for_many_series_is_built_in_steps(query, protocol):
+    world = World()
+    client = world.connect()
+    client.pipeline(f"HELLO {protocol}", *[f"TS.ADD k{number} 1 {number} LABELS a b" for number in range(30)])
+    expected = [client(query)]
+    assert len(expected[0]) >= 30
+    world.clock.look_ns = SLICE_NS
+    client.ask(query)
+    for _ in range(30):
+        world.tick()
+    assert world.node.clients.incremental.unfinished
+    world.clock.look_ns = 0
+    world.settle()
+    assert client.replies() == expected
+
+
+@pytest.mark.parametrize("is_started", [False, True])
+def test_snapshots_are_pinned_from_their_creation_until_their_steps_end_or_are_dropped(is_started):
+    shell = PagedShell()
+    shell.run("TS.CREATE k CHUNK_SIZE 48")
+    shell("REDRAFT", "LOAD-SERIES", "k", chunks.pack_raw(range(200), [1.0] * 200))
+    shell.image.settle()
+    pages = shell.context.keyspace.cold_store.pages
+    steps = on_snapshots(shell.context, [shell.stored(b"k")], lambda _: (None for _ in range(3)))
+    assert pages.pins
+    if is_started:
+        next(steps)
+        pages.rewrites += 1
+        with pytest.raises(CommandError, match=RELOADED):
+            finished(steps)
+    else:
+        del steps
+    assert not pages.pins

@@ -82,12 +82,11 @@ def get_many(calls: LinkedReads, argv: list[bytes]) -> Reply:
     query = arguments.last_samples_query(Options(argv, 1))
     answer = _readable(calls, Request(query.matchers, needs_heads=True))
     latest = shard_reads.latest_samples(calls, answer.heads) if query.is_latest else {}
-    entries = []
-    for key in answer.keys:
-        header = answer.heads[key]
-        sample = replies.sample_reply(latest.get(key) or header.last())
-        entries.append((key, [_labels_reply(header.labels, query), sample]))
-    return ByProtocol([[key, *rest] for key, rest in entries], Map(entries))
+    heads = answer.heads
+    entries = (
+        (key, _labels_reply(heads[key].labels, query), latest.get(key) or heads[key].last()) for key in answer.keys
+    )
+    return calls.finish(partial(replies.last_samples_reply, len(answer.keys), entries))
 
 
 _ranges_command = partial(
@@ -109,7 +108,10 @@ def read_ranges(calls: LinkedReads, argv: list[bytes]) -> Reply:
 
     def steps(protocol: int) -> Steps:
         entries_of = _series_entries if selection.group_by is None else _group_entries
-        return (yield from replies.ranges_reply((yield from entries_of(answer, query, selection)), protocol))
+        entries = yield from entries_of(answer, query, selection)
+        if not protocol:
+            shard_reads.require_room(calls, [result for *_, result in entries])
+        return (yield from replies.ranges_reply(entries, protocol))
 
     return calls.finish(steps)
 
@@ -118,7 +120,11 @@ def _series_entries(answer: Answer, query: RangeQuery, selection: LabelQuery) ->
     results = yield from answer.results()
     aggregators = [] if query.buckets is None else [aggregator.word for aggregator in query.buckets.aggregators]
     details = [Map([(b"aggregators", aggregators)])]
-    return [(key, _labels_reply(answer.heads[key].labels, selection), details, results[key]) for key in answer.keys]
+    entries: list[Entry] = []
+    for key in answer.keys:
+        entries.append((key, _labels_reply(answer.heads[key].labels, selection), details, results[key]))
+        yield
+    return entries
 
 
 def _group_entries(answer: Answer, query: RangeQuery, selection: LabelQuery) -> Steps:
@@ -131,6 +137,7 @@ def _group_entries(answer: Answer, query: RangeQuery, selection: LabelQuery) -> 
     for key in answer.keys:
         if (value := next((value for name, value in answer.heads[key].labels if name == label), None)) is not None:
             groups.setdefault(value, []).append(key)
+        yield
     entries: list[Entry] = []
     for value, keys in sorted(groups.items()):
         labels = (label, value), (b"__reducer__", reducer.word), (b"__source__", b",".join(keys))
@@ -141,4 +148,5 @@ def _group_entries(answer: Answer, query: RangeQuery, selection: LabelQuery) -> 
         details = [Map([(b"reducers", [reducer.word])]), Map([(b"sources", keys)])]
         result = yield from ranges.merged([results[key] for key in keys], reducer, query)
         entries.append((b"%b=%b" % (label, value), reported, details, result))
+        yield
     return entries

@@ -105,7 +105,10 @@ def _follow_range(calls: LinkedReads, argv: list[bytes]) -> Reply:
     answer = shard_reads.ask(calls, Request(key=key, needs_heads=True, query=query, latest=latest))
 
     def steps(protocol: int) -> Steps:
-        return (yield from replies.range_reply((yield from answer.results())[key], protocol))
+        result = (yield from answer.results())[key]
+        if not protocol:
+            shard_reads.require_room(calls, [result])
+        return (yield from replies.range_reply(result, protocol))
 
     return calls.finish(steps)
 
@@ -123,7 +126,10 @@ def read_range(context: Context, argv: list[bytes]) -> Reply:
     series = existing(context, argv[1])
     query = _query_of(argv)
     latest = _local_latest(context, argv[1], series.header) if _has_latest(argv) else None
-    results = shard_reads.start_ranges(context, [series], query, [latest])
+    may_continue = bool(context.continues_in)
+    results = shard_reads.start_ranges(
+        context, [series], query, [latest], may_continue=may_continue, is_structured=not may_continue
+    )
 
     def steps(protocol: int) -> Steps:
         return (yield from replies.range_reply((yield from results)[0], protocol))

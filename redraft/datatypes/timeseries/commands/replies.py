@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
@@ -85,6 +85,20 @@ def range_reply(result: Result, protocol: int) -> Steps:
         return _structured(result)
     pieces: list[bytes] = []
     yield from _encode_result(result, protocol, pieces)
+    data = b"".join(pieces)
+    return Encoded(data, data)
+
+
+def last_samples_reply(count: int, entries: Iterable[tuple[bytes, Reply, Sample | None]], protocol: int) -> Steps:
+    """The reply for `count` series, each with its name, labels and sample. With a protocol, it is encoded in steps."""
+    parts = ((name, [labels, sample_reply(sample)]) for name, labels, sample in entries)
+    if not protocol:
+        by_name = Map(parts)
+        return ByProtocol([[name, *rest] for name, rest in by_name], by_name)
+    pieces = [(b"%%%d\r\n" if protocol == 3 else b"*%d\r\n") % count]
+    for name, rest in parts:
+        pieces.append(encode(name, 3) + encode(rest, 3) if protocol == 3 else encode([name, *rest], 2))
+        yield
     data = b"".join(pieces)
     return Encoded(data, data)
 

@@ -6,7 +6,8 @@ slices. Any other replica computes its ranges at once, and sends only their resu
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
+from itertools import chain
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
@@ -17,6 +18,7 @@ from redraft.commands.command import Reply
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
 from redraft.commands.links import LinkedReads
+from redraft.commands.snapshots import on_snapshots
 from redraft.commands.unfinished import Steps, Unfinished, finished
 from redraft.datatypes.timeseries import compaction, labels, linking
 from redraft.datatypes.timeseries.chunks import Sample
@@ -76,25 +78,41 @@ def answer_request(context: Context, argv: list[bytes]) -> Reply:
     if request.query is not None and series:
         from redraft.datatypes.timeseries import ranges
 
-        steps = start_ranges(context, series, request.query, [*map(request.latest.get, keys)])
+        steps = start_ranges(
+            context, series, request.query, [*map(request.latest.get, keys)], may_continue=request.may_continue
+        )
         results = Unfinished(steps) if request.may_continue else [*map(ranges.encode_result, finished(steps))]
     return [linking.fingerprint(argv), _encode(_Found(keys, [*map(head_of, series)], description)), results]
 
 
-def start_ranges(context: Context, series: list[Series], query: RangeQuery, latest: list[Sample | None]) -> Steps:
-    """Take snapshots of some series now, and return the steps that compute a list of their results."""
+def start_ranges(
+    context: Context, series: list[Series], query: RangeQuery, latest: list[Sample | None], *, may_continue: bool,
+    is_structured: bool = False,
+) -> Steps:  # fmt: skip
+    """Return the steps that compute a list of the results of some series. If they `may_continue` later, they use
+    snapshots that are taken now. `is_structured` says that the results will become a reply that is not encoded."""
     from redraft.datatypes.timeseries import ranges
 
-    snapshots = [ranges.Snapshot(value, context.keyspace.cold_store.pages) for value in series]
-    allowance = ranges.Allowance(context.replies.exceeds_limit)
+    allowance = ranges.Allowance(context.replies.exceeds_limit, is_structured=is_structured)
 
-    def steps() -> Steps:
+    def steps(values: Sequence[Series]) -> Steps:
         results = []
-        for snapshot, sample in zip(snapshots, latest, strict=True):
-            results.append((yield from ranges.run(snapshot, query, sample, allowance)))
+        for value, sample in zip(values, latest, strict=True):
+            if results:
+                yield
+            results.append((yield from ranges.run(value, query, sample, allowance)))
         return results
 
-    return steps()
+    return on_snapshots(context, series, steps) if may_continue else steps(series)
+
+
+def require_room(calls: LinkedReads, results: Iterable[Result]) -> None:
+    """Raise CommandError unless some results fit in a reply that is not encoded."""
+    from redraft.datatypes.timeseries import ranges
+
+    allowance = ranges.Allowance(calls.exceeds_reply_limit, is_structured=True)
+    for block in chain.from_iterable(results):
+        allowance.charge(block)
 
 
 class Answer(NamedTuple):
@@ -131,7 +149,9 @@ def ask(calls: LinkedReads, request: Request) -> Answer:
             if isinstance(own, Unfinished):
                 by_key.update(zip(found.keys, (yield from own.steps), strict=True))
             else:
-                by_key.update(zip(found.keys, [ranges.decode_result(each, request.query) for each in own], strict=True))
+                for key, pieces in zip(found.keys, own, strict=True):
+                    by_key[key] = ranges.decode_result(pieces, request.query)
+                    yield
         return by_key
 
     heads = {key: head for found, _ in answers for key, head in zip(found.keys, found.heads, strict=False)}

@@ -10,7 +10,8 @@ from redraft.commands import parse
 from redraft.commands.command import Reply
 from redraft.commands.context import Context
 from redraft.commands.grammar import Found, Grammar, Option, bounded
-from redraft.commands.unfinished import Steps
+from redraft.commands.snapshots import on_snapshots
+from redraft.commands.unfinished import Steps, Unfinished, finished
 from redraft.datatypes.vectorset.commands.arguments import (
     EF,
     measure_vector,
@@ -19,7 +20,6 @@ from redraft.datatypes.vectorset.commands.arguments import (
     wrong_dimensions,
     wrong_input_dimensions,
 )
-from redraft.datatypes.vectorset.commands.snapshots import read_in_steps
 from redraft.datatypes.vectorset.filters import parse_filter
 from redraft.datatypes.vectorset.vector_set import VectorSet, attributes_in
 from redraft.errors import CommandError
@@ -103,4 +103,6 @@ def vsim(context: Context, argv: list[bytes]) -> Reply:
     options = _OPTIONS.parse(argv, end)
     if b"filter" in options:  # only the last of several, since parsing is slow
         options[b"filter"] = parse_filter(options[b"filter"])
-    return read_in_steps(context, value, lambda snapshot: _search(context, snapshot, query_row, options))
+    if not context.continues_in:
+        return finished(_search(context, value, query_row, options))
+    return Unfinished(on_snapshots(context, [value], lambda copies: _search(context, copies[0], query_row, options)))

@@ -65,6 +65,9 @@ class _CrossShardCalls:
         session = self._calls.session
         return session is None or session.permissions is None or session.permissions.allows_key(key, READ)
 
+    def exceeds_reply_limit(self, size: int) -> bool:
+        return self._calls.node.clients.limits.replies.exceeds_limit(size)
+
     def postpone(self) -> None:
         raise Paused
 
