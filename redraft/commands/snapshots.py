@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from redraft.commands.context import Context
 from redraft.commands.unfinished import Steps
@@ -23,7 +23,7 @@ def on_snapshots(context: Context, values: Sequence[V], read: Callable[[Sequence
     steps end or are dropped. A step raises `RELOADED` if the pages have been given up."""
     snapshots = [value.copy() for value in values]
     steps = read(snapshots)
-    paged: list[Paged] = [snapshot for snapshot in snapshots if isinstance(snapshot, Paged)]
+    paged = [cast(Paged, snapshot) for snapshot in snapshots if isinstance(snapshot, Paged)]
     if not paged:
         return steps
     pages = context.keyspace.cold_store.pages

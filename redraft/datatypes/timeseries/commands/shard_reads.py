@@ -96,7 +96,7 @@ def start_ranges(
     allowance = ranges.Allowance(context.replies.exceeds_limit, is_structured=is_structured)
 
     def steps(values: Sequence[Series]) -> Steps:
-        results = []
+        results: list[Result] = []
         for value, sample in zip(values, latest, strict=True):
             if results:
                 yield
