@@ -10,6 +10,7 @@ from redraft.commands import staged_values
 from redraft.commands.dump_contents import content_of
 from redraft.commands.replication import INSTALL
 from redraft.commands.store_record import store_call
+from redraft.commands.unfinished import finished
 from redraft.features.standby import register, renames
 from redraft.features.standby.stream import effect_log
 from redraft.keyspace.database import Database
@@ -64,7 +65,7 @@ def test_results_are_encoded_later_as_they_were_and_copies_not_at_all(max_unfini
 def test_a_reader_waits_for_an_unfinished_record(monkeypatch):
     async def slowly(node, steps):
         await sleep(node, 1000)
-        encoding_steps.finished(steps)
+        finished(steps)
 
     monkeypatch.setattr(interceptors, "LARGE_VALUE_BYTES", 1000)
     monkeypatch.setattr(effect_log, "in_steps", slowly)
