@@ -46,6 +46,7 @@ USAGES = {
     "DIGEST": "[<shard-id>]",
     "FOUND": "<node-id> <id>=<host>:<port>[,...] <shards> <replicas>",
     "HELP": "",
+    "LOAD-SERIES": "<key> <samples>",
     "INVITE": "<host>:<port>",
     "LEADERS": "",
     "LEAVE": "",

@@ -117,7 +117,7 @@ def apply_call(expected: int, state: ReplicationState, effects: bytes) -> list[b
 
 def _footprint(named: Footprint, argv: list[bytes], database: int) -> Footprint:
     """Reads of other keys need not wait for a batch that is committing, or is in doubt."""
-    state = decode_state(argv[3])
+    state = parse.packed(argv[3], decode_state)
     if state.role is not Role.STANDBY or argv[4].startswith(INSTALL):
         return Footprint(writes=[ALL_DATABASES])
     return Footprint(writes=[] if state.staging else written_scopes(argv[4]))
@@ -130,7 +130,7 @@ def _footprint(named: Footprint, argv: list[bytes], database: int) -> Footprint:
 )  # fmt: skip
 def apply(context: Context, argv: list[bytes]) -> Status:
     keyspace, old, selected = context.keyspace, context.keyspace.library.replication, context.database
-    if not is_applicable(parse.integer(argv[2]), old, new := decode_state(argv[3])):
+    if not is_applicable(parse.integer(argv[2]), old, new := parse.packed(argv[3], decode_state)):
         raise CommandError(OUTDATED)
     assert context.apply_effects is not None
     failure = context.apply_effects(argv[4], new.staging and old.staging) if argv[4] else ""

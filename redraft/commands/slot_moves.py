@@ -245,7 +245,7 @@ def import_bulk(context: Context, argv: list[bytes]) -> Reply:
 )  # fmt: skip
 def own(context: Context, argv: list[bytes]) -> Reply:
     bring(context, [*argv[:6], *argv[7:]])
-    context.keyspace.library.merge(sources := library.decode(argv[6]))
+    context.keyspace.library.merge(sources := parse.packed(argv[6], library.decode))
     if not _require_ownership(context).slots:  # it has missed the changes to the indexes
         context.keyspace.define_indexes(sources.indexes)
         context.set_replication(sources.replication)
@@ -260,7 +260,8 @@ def own(context: Context, argv: list[bytes]) -> Reply:
     effect=Effect.NOTHING,
 )  # fmt: skip
 def usage(context: Context, argv: list[bytes]) -> Reply:
-    incoming, history = _require_ownership(context).coming.get(parse.positive(argv[2])), decode_history(argv[3])
+    incoming = _require_ownership(context).coming.get(parse.positive(argv[2]))
+    history = parse.packed(argv[3], decode_history)
     database = context.keyspace.maybe_database(history.database)
     if (uses := context.accesses.uses) is not None and database is not None:
         # Once this shard owns the keys, its own clients may have used them since.

@@ -100,7 +100,7 @@ def read_records(context: Context, argv: list[bytes]) -> bytes:
     summary="Get a portion of a value, even if it has expired: <database> <key> <cursor>",
 )  # fmt: skip
 def read_portion(context: Context, argv: list[bytes]) -> bytes:
-    number, key, cursor = parse.positive(argv[2]), argv[3], _decode_cursor(argv[4])
+    number, key, cursor = parse.positive(argv[2]), argv[3], parse.packed(argv[4], _decode_cursor)
     database = context.keyspace.databases.get(number)
     if database is None or key_slot(key) in context.keyspace.hidden() or (value := database.peek(key)) is None:
         return b""

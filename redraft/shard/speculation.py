@@ -307,6 +307,7 @@ class Speculator:
         self.current_owner = _no_owner
         self._undo.undo()
         del self._undo  # it holds the values that the writes replace
+        self._meter.release_batch()
         self._reading.tally = self._executor.tally
         self._context.served = []
         self._context.in_transaction = self._reading.in_transaction = False

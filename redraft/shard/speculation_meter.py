@@ -58,12 +58,16 @@ class SpeculationMeter:
         self._pages, self._pages_ceiling = pages, max(pages.size_bytes, pages.ceiling_bytes)
         """Only changed pages, which cannot be unloaded, take the cache beyond this size."""
         self._quota = quota
-        self._batch = batch
+        self._batch: Batch | None = batch
         self._grown_bytes = batch.reserved_bytes
         self._effect_bytes = -batch.logged_bytes  # bytes sent by clients are not amplification
         self._check_at = UNCHECKED_BYTES
         self._unchecked_bytes = 0
         self._overdraft_until: int | None = None
+
+    def release_batch(self) -> None:
+        """Drop the reference to the batch, whose undo log holds the values that its writes replace."""
+        self._batch = None
 
     def begin_overdraft(self) -> None:
         """Admit the remaining steps of a write, which would be expensive to undo. The next write is checked instead."""
@@ -101,7 +105,7 @@ class SpeculationMeter:
         """Account for what a write is about to add to the keyspace. Raises CommandError."""
         if command.growth is not None:
             self.charge_bytes(command.growth.bytes_for(context, argv))
-            if command.links is not None and command.links.follow is None:
+            if command.links is not None and command.links.follow is None and self._batch is not None:
                 self._batch.note_links(command.links.gives_links(context, argv))
 
     def charge_bytes(self, size: int) -> None:

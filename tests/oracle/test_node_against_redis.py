@@ -38,7 +38,7 @@ def slow_ones_apart(reply: Typed) -> Typed:
 def without_modules(reply: Typed) -> Typed:
     """Remove the categories of the modules that the oracles lack."""
     if isinstance(reply, tuple) and isinstance(reply[1], list):
-        return reply[0], [each for each in reply[1] if each.decode() not in module_categories()]
+        return reply[0], [each for each in reply[1] if each not in map(str.encode, module_categories())]
     return reply
 
 

@@ -40,7 +40,7 @@ def test_cluster_clients_can_find_the_keys_of_an_idempotent_write(client: Client
     """redis-py's RedisCluster sends only commands that COMMAND lists."""
     (own,) = [each for each in client("COMMAND") if each[0] == b"redraft"]
     assert b"movablekeys" in own[2]
-    assert [sub[0] for sub in own[9]] == [b"redraft|once"]
+    assert [sub[0] for sub in own[9]] == [b"redraft|load-series", b"redraft|once"]
     assert client("COMMAND GETKEYS REDRAFT ONCE name INCRBY k 1") == [b"k"]
 
 

@@ -79,7 +79,7 @@ def test_a_forwarded_renamed_command_is_rerouted_after_a_slot_change() -> None:
     assert say(fleet, client, "GET a") == [b"OK", b"1"]
 
 
-@pytest.mark.parametrize("name", ["replicaof", "slaveof", "stralgo", "arset", "bf.add"])
+@pytest.mark.parametrize("name", ["replicaof", "slaveof", "stralgo", "arset", "ts.read"])
 @pytest.mark.parametrize("new_name", ["", "secret"])
 def test_a_command_that_only_redis_has_may_be_renamed(name: str, new_name: str) -> None:
     world = World()

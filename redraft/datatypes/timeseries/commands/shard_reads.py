@@ -14,9 +14,9 @@ import msgspec
 from msgspec.structs import replace
 
 import redraft.commands.internal  # noqa: F401 - declares the container
+from redraft.commands import parse
 from redraft.commands.command import Reply
 from redraft.commands.context import Context
-from redraft.commands.errors import SYNTAX
 from redraft.commands.links import LinkedReads
 from redraft.commands.snapshots import on_snapshots
 from redraft.commands.unfinished import Steps, Unfinished, finished
@@ -28,7 +28,6 @@ from redraft.datatypes.timeseries.commands.steps import head_of
 from redraft.datatypes.timeseries.labels import Matcher
 from redraft.datatypes.timeseries.range_query import RangeQuery
 from redraft.datatypes.timeseries.series import Header, Series
-from redraft.errors import CommandError
 
 if TYPE_CHECKING:
     from redraft.datatypes.timeseries.ranges import Result
@@ -65,10 +64,7 @@ _decode_found = msgspec.msgpack.Decoder(_Found).decode
 @internal_command("REDRAFT SERIES-QUERY", 3, "readonly admin", summary="Read the time series that match: <request>")
 def answer_request(context: Context, argv: list[bytes]) -> Reply:
     """Replies with the fingerprint, what it has found, and the result of each series or the steps to them."""
-    try:
-        request = _decode_request(argv[2])
-    except msgspec.DecodeError as error:
-        raise CommandError(SYNTAX) from error
+    request = parse.packed(argv[2], _decode_request)
     keys = labels.maybe_matching_keys(context, request.matchers) if request.key is None else [request.key]
     if keys is None:
         return [linking.fingerprint(argv), _encode(_Found(is_behind=True)), []]

@@ -154,7 +154,7 @@ def _estimate_load(context: Context, argv: list[bytes]) -> int:
 
 
 @series_command(
-    f"REDRAFT {LOAD.decode()}", 4, "write denyoom", keys=(2, 2, 1), access="RW insert", syntax="key samples",
+    f"REDRAFT {LOAD.decode()}", 4, "write denyoom admin", keys=(2, 2, 1), access="RW insert", syntax="key samples",
     summary="Append binary samples to a time series, as an import does; its rules do not see them",
     complexity="O(N) where N is the number of samples.", events="d ts.add", effect=Effect.BY_HANDLER,
     growth=Growth(Basis.TARGET, _estimate_load),
