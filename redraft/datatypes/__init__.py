@@ -1,4 +1,4 @@
-"""The data types that Redis provides as modules, with one package for each module. `json` is the example to follow.
+"""The data types that Redis provides as modules, with one package for each module. `probabilistic` is the example.
 
 A package holds everything about its types, and registers them when it is imported. Only `PACKAGES` below and the search
 feature may import it, which `lint-imports` enforces. Loading has two stages:
