@@ -23,6 +23,7 @@ from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.database import Database
 from redraft.keyspace.sizes import counted_bytes, plain_bytes
 from redraft.values import codec
+from redraft.values.composite import Composite
 from redraft.values.packed import Packed, unpack
 from redraft.values.paged.string import PagedString
 from redraft.values.stream import Stream
@@ -33,6 +34,8 @@ CONTINUATION_SUFFIX = b"+"
 IDEMPOTENCY_DB = b"-"
 """Replaces the database number in a bulk of idempotency records."""
 MAX_CACHED_BULKS = 16
+ITEMS_PER_MEMBER = 8
+"""Copying this many items of a composite value takes about as long as copying a member, which must be indexed."""
 
 
 class Bulk(msgspec.Struct, frozen=True, array_like=True):
@@ -227,6 +230,8 @@ def portions(
             portion = Portion(database, key, first, first + step)
             yield portion, portion_of(value, deadline_ms, portion)
         return
+    if isinstance(value, Composite):
+        max_members *= ITEMS_PER_MEMBER
     step = mean_step = min(max_members, max(1, max_bytes * length // plain_bytes(value)))
     while start < length:
         part = value.portion(start, start + step)

@@ -6,7 +6,8 @@ temporarily switched to a subclass that records an undo action for each change, 
 in reverse order also restores the member order, on which SPOP depends.
 
 A tracked list keeps its original blocks and copies them on write. A type with `tracks_itself` keeps its class: a
-stream, for example, works on forks of its containers. The writer of a string calls `before_overwrite`.
+stream, for example, works on forks of its containers. A composite value keeps its class too, and its
+sequences are tracked. The writer of a string calls `before_overwrite`.
 
 Invariant: an object is tracked exactly while `_UNDO_LOGS` has an entry for it. Its copies, and values created during
 speculation, have no entry.
@@ -14,10 +15,11 @@ speculation, have no entry.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, cast
 
+from redraft.values.composite import Composite, ItemList
 from redraft.values.expiring_hash import ExpiringHash
 from redraft.values.field_times import Moves
 from redraft.values.hash import Hash
@@ -221,12 +223,37 @@ class TrackedList(List):
         super().insert(position, element)
 
 
-_CLASSES: dict[type, type[Trackable]] = {
+class TrackedItems(ItemList):
+    """A sequence of a plain composite value whose changes can be undone."""
+
+    __slots__ = ()
+
+    def __setitem__(self, position: Any, item: Any) -> None:
+        _record(self, partial(ItemList.__setitem__, self, position, self[position]))
+        super().__setitem__(position, item)
+
+    def modify(self, position: int, change: Callable[..., bytes], *arguments: Any) -> None:
+        """Replace an item and record the undo action."""
+        self[position] = change(self[position], *arguments)
+
+    def insert_all(self, position: int, items: Sequence[bytes]) -> None:
+        """Insert items and record the undo action."""
+        _record(self, partial(ItemList.delete, self, position, position + len(items)))
+        super().insert_all(position, items)
+
+    def delete(self, start: int, stop: int) -> None:
+        """Delete items and record the undo action."""
+        _record(self, partial(ItemList.insert_all, self, start, self[start:stop]))
+        super().delete(start, stop)
+
+
+_CLASSES: dict[type, type] = {
     Set: TrackedSet,
     Hash: TrackedHash,
     ExpiringHash: TrackedExpiringHash,
     SortedSet: TrackedSortedSet,
     List: TrackedList,
+    ItemList: TrackedItems,
 }
 
 
@@ -241,6 +268,12 @@ def maybe_track(value: AnyValue) -> bool:
     elif (tracked_class := _CLASSES.get(type(value))) is not None:
         _UNDO_LOGS[id(value)] = [cast(Trackable, value).begin_tracking()]
         value.__class__ = tracked_class
+    elif isinstance(value, Composite) and type(value) is value.plain_class:
+        undo_log = _UNDO_LOGS[id(value)] = [value.begin_tracking()]
+        for items in cast(tuple[ItemList, ...], value.sequences):
+            _UNDO_LOGS[id(items)] = []
+            items.__class__ = TrackedItems
+            undo_log.append(partial(undo, items))
     return id(value) in _UNDO_LOGS
 
 
@@ -256,7 +289,7 @@ def before_overwrite(buffer: bytearray, spans: Iterable[slice] | None) -> None:
         undo_log.append(partial(buffer.__setitem__, slice(span.start, span.start + len(old)), old))
 
 
-def undo(value: AnyValue) -> None:
+def undo(value: AnyValue | ItemList) -> None:
     """Roll back a tracked value and stop tracking it."""
     if type(value) in _CLASSES.values():
         value.__class__ = type(value).__base__  # type: ignore[assignment]

@@ -13,9 +13,10 @@ The others are arrays of items, in order.
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from copy import copy
+from functools import partial
 from itertools import pairwise
 from types import GenericAlias
 from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, cast, overload
@@ -25,7 +26,7 @@ import msgspec
 from redraft.errors import CorruptDataError
 from redraft.values.parts import part, parts
 from redraft.values.sizes import bytes_for_length, list_bytes, strings_bytes
-from redraft.values.value import Payload
+from redraft.values.value import Payload, Undo
 
 PIECE_ITEMS, PIECE_BYTES = 1024, 64 << 10
 """A part of a record ends when it reaches either limit."""
@@ -54,6 +55,9 @@ class Items(Protocol):
     def extend(self, items: Iterable[bytes], /) -> None: ...
     def insert_all(self, position: int, items: Sequence[bytes], /) -> None: ...
     def delete(self, start: int, stop: int, /) -> None: ...
+
+    def modify(self, position: int, change: Callable[..., bytes], /, *arguments: Any) -> None:
+        """Replace an item by `change(item, *arguments)`. In a tree, this is faster than a read and a write."""
 
     def runs(self, start: int, stop: int, /, *, backwards: bool = False) -> Iterator[Sequence[bytes]]:
         """Yield the items at the positions [`start`, `stop`) in ascending runs, whose lengths differ between replicas.
@@ -84,6 +88,14 @@ class ItemList(list[bytes]):
             self.items_bytes += bytes_for_length(len(item)) - bytes_for_length(len(self[position]))
         list.__setitem__(self, position, item)
 
+    def modify(self, position: int, change: Callable[..., bytes], *arguments: Any) -> None:
+        old = self[position]
+        new = change(old, *arguments)
+        if len(new) == len(old):
+            list.__setitem__(self, position, new)
+        else:
+            self[position] = new
+
     def extend(self, items: Iterable[bytes]) -> None:
         self.insert_all(len(self), list(items))
 
@@ -100,14 +112,13 @@ class ItemList(list[bytes]):
             yield self[start:stop]
 
     def share(self) -> Self:
-        return type(self)(self, self.items_bytes)
+        return cast(Self, ItemList(self, self.items_bytes))  # not the subclass that tracks changes
 
     def rank(self, key: bytes) -> int:
         return bisect_left(self, key)
 
     def add(self, item: bytes) -> None:
-        self.items_bytes += bytes_for_length(len(item))
-        insort(self, item)
+        self.insert_all(self.rank(item), [item])
 
 
 class Composite(Generic[Header]):
@@ -225,6 +236,10 @@ class Composite(Generic[Header]):
         for items, is_sorted in zip(lists, self.is_sorted, strict=True):
             assert items.items_bytes == strings_bytes(items)
             assert not is_sorted or all(before < after for before, after in pairwise(items))
+
+    def begin_tracking(self) -> Undo:
+        """Implements `Trackable`. The sequences record their own changes, so this saves only the header."""
+        return partial(setattr, self, "header", copy(self.header))
 
     # The `Divisible` protocol. Positions count through all sequences, and every portion has the header.
 

@@ -95,7 +95,6 @@ def test_costs_grow_no_faster_than_in_redis(state: str, family: str, tmp_path: P
         for row in rows
         if row.factor < 2 and row.command.kind is Kind.DATA_WRITE and "noscript" not in row.command.flags
         if state in ("plain", "paged") and family != "internal"
-        if (state, family) != ("plain", "vector sets")  # a rollback copies the references of a plain composite value
     ]
     subjects = [SUBJECTS.get(family, SingleNode)(state, size, family, tmp_path / str(size)) for size in SIZES]
     excesses = [maybe_excess(row, subjects) for row in sorted(rows, key=lambda row: row.factor)]

@@ -44,7 +44,8 @@ def data(size: int) -> Iterator[tuple[object, ...]]:
         yield "PFDEBUG", "TODENSE", name
     yield "JSON.SET", "array", "$", json.dumps({"n": 1, "s": "x", "b": True, "few": [1], "all": [*numbers]})
     yield "JSON.SET", "object", "$", json.dumps(dict.fromkeys(members, 1))
-    yield "BF.INSERT", "bloom", "CAPACITY", 400 * size, "ERROR", 0.25, "ITEMS", *members[:50]
+    # Even the smaller tree needs more branches than a call has hashes, or their paths would share them.
+    yield "BF.INSERT", "bloom", "CAPACITY", 4000 * size, "ITEMS", *members[:50]
     yield "CF.INSERT", "cuckoo", "CAPACITY", 200 * size, "ITEMS", *members[:200]
     yield "TS.CREATE", "series", "CHUNK_SIZE", 256, "DUPLICATE_POLICY", "LAST", "LABELS", "name", "large"
     yield "TS.MADD", *[word for each in range(size // 16 * 64 + 1) for word in ("series", 10 * each, each % 1000 / 7)]

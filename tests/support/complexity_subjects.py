@@ -62,7 +62,10 @@ from support.world import Client, DictStorage, World
 
 SIZES = 400, 4000
 SETTINGS = {"page_size": 1024, "stream_node_max_entries": 5}
-LARGE_KEYS = "string", "list", "hash", "expiring", "set", "zset", "geo", "stream", "groups", "consumers", "producers"
+LARGE_KEYS = (
+    "string", "list", "hash", "expiring", "set", "zset", "geo", "stream", "groups", "consumers", "producers", "bloom",
+    "cuckoo", "sketch", "top", "series", "vectors",
+)  # fmt: skip
 IN_SCRIPT = b"return redis.call(unpack(ARGV))"
 
 

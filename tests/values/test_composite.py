@@ -8,8 +8,9 @@ import msgspec
 import pytest
 
 from redraft.errors import CorruptDataError
+from redraft.values import change_tracking
 from redraft.values.btree.store import PageStore
-from redraft.values.composite import Composite
+from redraft.values.composite import Composite, ItemList
 from redraft.values.paged import edits
 from redraft.values.paged.comparison import are_comparable, edits_between
 from redraft.values.paged.composite import paged_class
@@ -42,7 +43,10 @@ def change(value, seed, count=40):
         unsorted, by_key = value.sequences
         data = random.randbytes(random.choice((0, 3, 3, 3, 20, 600)))
         at = random.randint(0, len(unsorted))
-        match random.randrange(4):
+        match random.randrange(5):
+            case 2 if at < len(unsorted):
+                new = random.choice((data, random.randbytes(len(unsorted[at])), None))
+                unsorted.modify(at, lambda old, new: old if new is None else new, new)
             case 0 if at < len(unsorted):
                 unsorted[at] = data
             case 1 if at < len(unsorted):
@@ -77,6 +81,20 @@ def test_a_copy_does_not_see_later_writes(form):
     assert payload(copy) == before != payload(value)
 
 
+@pytest.mark.parametrize("seed", range(5))
+def test_the_changes_of_a_large_plain_value_are_undone_without_a_copy(seed):
+    value = change(Example(Counter()), seed, 600)
+    before = payload(value)
+    assert change_tracking.maybe_track(value)
+    copy = change(value, -seed).copy()
+    changed = payload(copy)
+    change_tracking.undo(value)
+    value.check()
+    assert payload(value) == before
+    assert payload(copy) == changed != before
+    assert {type(items) for items in (*value.sequences, *copy.sequences)} == {ItemList}
+
+
 @pytest.mark.parametrize("form", [lambda value: value, paged])
 @pytest.mark.parametrize("step", [1, 7, 1000])
 def test_portions_join_to_the_value(form, step):
@@ -107,6 +125,16 @@ def test_an_edit_has_only_the_changed_part_of_a_long_item():
     sent = value.copy()
     value.sequences[0][50] = bytes(8191) + b"x"
     assert len(msgspec.msgpack.encode(list(edits_between(sent, value, 0, 0)))) < 400
+
+
+def test_the_unchanged_items_of_a_changed_page_cause_few_pauses():
+    """A migration counts each pause as an edit, and sends a patch after some of those."""
+    plain = Example(Counter())
+    plain.sequences[0].extend([b""] * 10_000)
+    value = paged(plain, page_bytes=8192)
+    sent = value.copy()
+    value.sequences[0][5000] = b"x"
+    assert len(list(edits_between(sent, value, 0, 0))) < 50
 
 
 def test_a_truncated_or_extended_payload_is_corrupt():

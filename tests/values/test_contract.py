@@ -96,9 +96,10 @@ every_type = pytest.mark.parametrize("tag", SAMPLES)
 every_collection = pytest.mark.parametrize("tag", sorted(codec.COLLECTIONS))
 COMPOSITES = {tag for tag, cls in codec.COLLECTIONS.items() if issubclass(cls, Composite)}
 """Their `len` counts items, which may hold many members or none."""
-WHOLE_VALUES = {Document.tag, *COMPOSITES}
+WITHOUT_PARTS = {Document.tag, CountMinSketch.tag, TopK.tag, TDigest.tag}
+"""No command appends to these, so an import restores them whole."""
 every_composite = pytest.mark.parametrize("tag", sorted(COMPOSITES))
-every_type_with_members = pytest.mark.parametrize("tag", sorted(codec.COLLECTIONS.keys() - WHOLE_VALUES))
+every_type_with_members = pytest.mark.parametrize("tag", sorted(codec.COLLECTIONS.keys() - {Document.tag}))
 both_sizes = pytest.mark.parametrize("size", [SMALL, LARGE])
 
 
@@ -124,6 +125,14 @@ class Key:
     @property
     def value(self) -> Any:
         return self.context.get(b"k")
+
+
+def with_many_members(tag: int, size: int) -> Key:
+    """A key whose value's `len` is at least `size`. Where a sample has fewer items, empty ones are appended."""
+    key = Key(tag, size)
+    if tag in COMPOSITES and len(key.value) < size:
+        key.value.sequences[0].extend([b""] * size)
+    return key
 
 
 def record(value: Any) -> bytes:
@@ -209,7 +218,7 @@ def test_speculation_is_rolled_back(tag: int, size: int) -> None:
 
 @every_type_with_members
 def test_speculation_does_not_copy_the_members_of_a_large_value(tag: int) -> None:
-    key = Key(tag, 2 * LARGE)
+    key = with_many_members(tag, 2 * LARGE)
     undo_log = KeyspaceUndoLog(key.keyspace)
     tracemalloc.start()
     try:
@@ -239,14 +248,17 @@ def test_a_paged_composite_takes_the_same_writes(tag: int, size: int) -> None:
 
 @every_type_with_members
 def test_costs_grow_with_the_members(tag: int) -> None:
-    small, large = Key(tag, SMALL).value, Key(tag, LARGE).value
+    small, large = Key(tag, SMALL).value, with_many_members(tag, LARGE).value
     assert 0 < small.memory_bytes() < large.memory_bytes()
-    assert small.allocations() < large.allocations() <= LARGE
+    if tag in COMPOSITES:  # Redis counts a module's value as one allocation
+        assert small.allocations() == large.allocations() == 1
+    else:
+        assert small.allocations() < large.allocations() <= LARGE
 
 
 @every_type_with_members
 def test_a_value_is_freed_in_bounded_steps(tag: int) -> None:
-    value = Key(tag, LARGE).value
+    value = with_many_members(tag, LARGE).value
     while before := len(value):
         assert 0 < value.release(min(before, 100)) <= 200
         assert before - 200 <= len(value) < before
@@ -277,7 +289,7 @@ def test_a_large_value_is_imported_in_parts(tag: int) -> None:
     content = content_of(Key(tag, LARGE).value)
     body = encode(content)
     for parts in (list(content.split()), list(read_parts(Reader(body[1:]), body[0]))):
-        assert len(parts) > 1 or tag not in codec.COLLECTIONS or tag in WHOLE_VALUES
+        assert len(parts) > 1 or tag not in codec.COLLECTIONS or tag in WITHOUT_PARTS
         target = Key(codec.TAG_STRING, 0)
         for chunk in chunks(b"k", body[0], parts):
             for command in chunk:

@@ -13,7 +13,7 @@ depth.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, MutableSequence, Sequence
+from collections.abc import Callable, Iterable, Iterator, MutableSequence, Sequence
 from itertools import accumulate, chain, islice, pairwise
 from typing import Any, Generic, NamedTuple, Self, cast, overload
 
@@ -120,8 +120,13 @@ class Tree(Generic[Item]):
         for _ in range(self.height):
             page.is_used = True
             branch = page.content or self.store.load(page, None)
-            index, position = branch.locate(position, page.count)
-            page = branch.children[index]
+            children = branch.children
+            if page.count == len(children):  # long items have a leaf each
+                page = children[position]
+                position = 0
+            else:
+                index, position = branch.locate(position, page.count)
+                page = children[index]
         return page, position
 
     @overload
@@ -241,6 +246,20 @@ class Tree(Generic[Item]):
         return old
 
     __setitem__ = exchange
+
+    def modify(self, position: int, change: Callable[..., Item], *arguments: Any) -> None:
+        """Replace an item by `change(item, *arguments)`. Nothing is written if that returns the item itself. This finds
+        a leaf that is already writable only once. Items must be strings that weigh 1."""
+        leaf, offset = self._find(position)
+        items: Any = self._items_of(leaf)
+        old = items[offset]
+        new: Any = change(old, *arguments)
+        if new is old:
+            return
+        if leaf.owner is self._epoch and type(items) is list and len(new) == len(old):
+            items[offset] = new  # no count changes, and the branches above a writable leaf are writable
+        else:
+            self.exchange(position, new)
 
     def assign(self, items: dict[int, Item]) -> None:
         """Replace the items at some positions, changing each leaf once. Items must weigh 1."""

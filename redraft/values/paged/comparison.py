@@ -118,7 +118,10 @@ def _of_composite(old: PagedComposite, new: PagedComposite) -> Iterator[Edit | N
             paired = 0 if new.is_sorted[sequence] else min(len(removed), len(added))
             pairs = zip(_items(old_items, removed[:paired]), _items(items, added[:paired]), strict=True)
             for position, (before, after) in enumerate(pairs, added.start):
-                yield from _of_item(sequence, position, before, after)
+                if before != after:
+                    yield from _of_item(sequence, position, before, after)
+                elif not position % ITEMS_PER_PAUSE:
+                    yield None
             position = added.start + paired
             if len(removed) > paired:
                 yield edits.DeleteItems(sequence, position, added.start + len(removed))
@@ -127,10 +130,8 @@ def _of_composite(old: PagedComposite, new: PagedComposite) -> Iterator[Edit | N
                 position += len(run)
 
 
-def _of_item(sequence: int, position: int, before: bytes, after: bytes) -> Iterator[Edit | None]:
-    if before == after:
-        yield None
-    elif len(before) <= len(after):
+def _of_item(sequence: int, position: int, before: bytes, after: bytes) -> Iterator[Edit]:
+    if len(before) <= len(after):
         yield edits.WriteItem(sequence, position, list(_changed_blocks(before, after)))
     else:
         yield edits.DeleteItems(sequence, position, position + 1)
