@@ -24,7 +24,8 @@ _SESSION = Kind.SESSION
 _COMMAND, _ARGV, _KIND = attrgetter("command"), attrgetter("argv"), attrgetter("command.kind")
 _ROLE_AND_DATABASE = attrgetter("command.role", "database")
 
-
+MIN_MEAN_RUN = 8
+"""With fewer scripts for each part, applying all effects as one part costs less than applying the runs."""
 _EMPTY_TALLY = Tally()
 
 
@@ -150,7 +151,8 @@ class EffectApplier(msgspec.Struct):
         for position, tally in run.tallies.items():
             if tally != _EMPTY_TALLY:
                 executor.publish(tally, replies[position])
-        if len(parts) > 1 and not executor.keyspace.waiters:  # nothing can run between two scripts
+        # Without waiters, nothing can run between two scripts.
+        if len(parts) > 1 and len(run.effects) < MIN_MEAN_RUN * len(parts) and not executor.keyspace.waiters:
             parts = [Part([*chain.from_iterable(run.effects)], is_run=False)]
         for part in parts:
             effects = part.effects

@@ -32,6 +32,7 @@ def test_values_can_be_decoded_without_the_commands():
     assert "redraft.commands.table" not in modules_after_decoding("redraft.datatypes")
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     "tool", ["image_dump", "import_data", "export_data", "backup", "restore", "repair", "recover", "standby"]
 )

@@ -23,7 +23,7 @@ from redraft.shard.entry import pack
 COMMAND_TYPES = {data_type.rdb_type.name: data_type for data_type in DATA_TYPES if data_type.redis_commands}
 """By the name that TYPE replies."""
 _FIRST_COMMAND = pack((b"ECHO", b"redraft export"))
-"""Marks a file of commands."""
+"""The first command of an export, by which an import recognizes the file."""
 _TRAILER_BYTES = 9
 """The opcode that ends an RDB file, and its checksum."""
 

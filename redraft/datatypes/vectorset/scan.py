@@ -23,7 +23,7 @@ STEP_BYTES = 256 << 10
 FILTER_STEP_TERMS = 2048
 """One step evaluates about this many terms of a filter, and at least one whole filter."""
 FILTER_STEP_BYTES = 16 << 10
-"""It also reads about this much of attributes at most."""
+"""One step reads about this many bytes of attributes at most."""
 _SLOTS_PER_LOOKUP = 16
 """Reading one item takes about as long as reading this many consecutive ones."""
 _EPSILON = float(numpy.finfo(numpy.float32).eps)

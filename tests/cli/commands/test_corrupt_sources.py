@@ -49,6 +49,7 @@ def test_a_corrupt_rdb_file_is_rejected(
         assert not has_checksum or 5 <= at < 9, "damage that was not found"
 
 
+@pytest.mark.slow
 @given(noise=st.binary(max_size=50), at=st.integers(0, 200))
 @examples
 def test_a_corrupt_aof_is_rejected(tmp_path: Path, noise: bytes, at: int) -> None:
