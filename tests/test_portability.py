@@ -70,6 +70,9 @@ REVIEWED = {
         "commands/geo.py": "NATIVE", "commands/geo_search.py": "NATIVE",
         "values/geohash.py": "NATIVE math.asin math.atan2 math.cos math.sin",
     },
+    "Only a Redis replica gets the result, whose order a heap decides": {
+        "datatypes/timeseries/replica_order.py": "graphlib",
+    },
     "Random reads, or choices whose outcome the leader logs": {
         "commands/members.py": ".choices .sample", "keyspace/expiry_index.py": ".choices",
         "keyspace/key_cursors.py": ".choice", "keyspace/key_order.py": ".choices .randrange",

@@ -141,6 +141,8 @@ class Basis(enum.Enum):
 
     TARGET = enum.auto()
     """At most the key that it extends."""
+    PARAMETERS = enum.auto()
+    """The parameters of the value that it adds to, such as the rate at which a filter grows."""
     SOURCES = enum.auto()
     """The keys that it copies from."""
     KEYSPACE = enum.auto()
@@ -160,8 +162,20 @@ class RefusedWriteError(CommandError):
     """The error of a write that must not reach the log, such as one that asks for an absurd size.
 
     If a write's estimate raises it, the leader executes the write speculatively, and logs it only if it succeeds.
-    The client gets the handler's reply, so an estimate may also raise this if it is unsure.
+    The client gets the handler's reply.
     """
+
+    size_bytes = 0
+    """What the write itself allocates."""
+
+
+class UnknownGrowthError(RefusedWriteError):
+    """Raised by the estimate of a valid write after which later writes cannot be estimated from the applied state.
+    Speculation then measures them all. An estimate does not raise this during speculation."""
+
+    def __init__(self, size_bytes: int) -> None:
+        super().__init__("ERR later writes may allocate more than their estimates")
+        self.size_bytes = size_bytes
 
 
 class Growth(NamedTuple):
@@ -183,8 +197,8 @@ class Growth(NamedTuple):
         size = self.paged_bytes(context, argv)
         try:
             return size if size > UNCHECKED_PAGED_BYTES else self.stored_bytes(context, argv)
-        except RefusedWriteError:
-            return 0
+        except RefusedWriteError as error:
+            return error.size_bytes
 
     def paged_bytes(self, context: Any, argv: list[bytes]) -> int:
         """Like `bytes_for`, by `paged` alone."""

@@ -63,8 +63,11 @@ def dump(context: Context, argv: list[bytes]) -> Any:
 
 
 def _linked_keys(context: Context, argv: list[bytes]) -> list[bytes]:
-    module_type = module_values.maybe_type_of(argv[3])
-    return argv[1:2] if module_type and issubclass(BY_NAME[module_type.name.encode()].value_class, Linked) else []
+    with suppress(IndexError, PayloadError):
+        module_type = module_values.maybe_type_of(without_key_metadata(argv[3]))
+        if module_type and issubclass(BY_NAME[module_type.name.encode()].value_class, Linked):
+            return argv[1:2]
+    return []
 
 
 _restores = partial(

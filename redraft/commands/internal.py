@@ -46,7 +46,6 @@ USAGES = {
     "DIGEST": "[<shard-id>]",
     "FOUND": "<node-id> <id>=<host>:<port>[,...] <shards> <replicas>",
     "HELP": "",
-    "LOAD-SERIES": "<key> <samples>",
     "INVITE": "<host>:<port>",
     "LEADERS": "",
     "LEAVE": "",
@@ -83,6 +82,11 @@ container(
     summary="Commands specific to redraft", usages=USAGES,
 )  # fmt: skip
 _internal = partial(command, flags="write admin", group="server", since="7.0.0", internal=True)
+
+
+def add_usage(subcommand: str, usage: str) -> None:
+    """Make HELP list a subcommand that a data type declares."""
+    USAGES[subcommand] = usage
 
 
 @_internal(

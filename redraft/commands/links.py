@@ -4,14 +4,15 @@ Which keys those are depends on the data, and they may be in other shards. Routi
 allow for them in advance. Such a command declares `links=`, with a function `follow` that executes a call as several
 that do name their keys. It runs like a script: speculatively, and at a coordinator if it needs another shard.
 
-A **write** is logged as usual while its keys have no links, which is the common case:
+A **write** is logged as usual if it is certain to need no other key, which is the common case:
 
 1. Its handler raises `NEEDS_LINKS` if it would have to use another key, before it changes anything.
 2. The leader does not log a call that might fail in this way (`node.replica.access.link_check`). It executes the call
    speculatively instead, and answers that error by `follow` (`node.scripts.linked_calls`).
 
-A **read** is routed by `may_cross_slots`, or is `coordinated`. Its `follow` runs at the coordinator, which has locked
-all shards (`sharding.transactions.multikey.linked`).
+A **read** is routed by `may_cross_slots`, or is `coordinated`. Its `follow` runs at the coordinator
+(`sharding.transactions.multikey.linked`). A read with keys locks those, and then each key that its calls name. A
+`coordinated` one locks all shards.
 """
 
 from __future__ import annotations
@@ -46,8 +47,8 @@ class LinkedReads(LinkedCalls, Protocol):
     """What the `follow` of a read can do."""
 
     def call_shards(self, argv_for: Callable[[bool], list[bytes]], key: bytes | None = None) -> list[Any]:
-        """Execute an internal read without keys in every shard, or only in that of a key. `argv_for` is told whether
-        the reply may be `Unfinished`."""
+        """Execute an internal read without keys in every shard, or only in that of a key that the command names.
+        `argv_for` is told whether the reply may be `Unfinished`."""
 
     def may_read(self, key: bytes) -> bool:
         """Whether the client's user may read a key."""
@@ -63,10 +64,6 @@ class LinkedReads(LinkedCalls, Protocol):
         case `steps_for` is given the protocol in which they may encode the reply, and otherwise 0."""
 
 
-def _no_keys(_context: Any, _argv: list[bytes]) -> list[bytes] | None:
-    return []
-
-
 @dataclass(frozen=True, kw_only=True)
 class Links:
     """How a command deals with links. A write that has this must also have a `growth`, if only `growth.LINKS`."""
@@ -77,10 +74,14 @@ class Links:
     """The arguments that name the keys whose links a write follows. None if it always needs `follow`."""
     concerns: Callable[[object], bool] = lambda _: True
     """Whether a write may need `follow` if one of those keys has a certain value."""
+    is_contained: Callable[[Any, list[bytes]], bool] | None = None
+    """Whether a call with one key needs no `follow`, although it `concerns` the value. That must still hold after any
+    write that is not speculated, unless its `gives_links` has the key."""
     is_last_resort: bool = False
     """Whether to use `follow` only on evidence of links, because the command also serves types that have none."""
-    gives_links: Callable[[Any, list[bytes]], list[bytes] | None] = _no_keys
-    """Takes a `Context` and a call. Returns the keys to which the write may give links; None for any key."""
+    gives_links: Callable[[Any, list[bytes]], list[bytes] | None] | None = None
+    """Takes a `Context` and a call. Returns the keys to which the write may give links, or for which it may change
+    `is_contained`; None for any key."""
 
 
 def needs_links(reply: object) -> bool:

@@ -40,8 +40,9 @@ _STREAM_ENTRIES = {"xadd": 1, "xreadgroup": 0, "xack": 0, "xdel": 0, "xackdel": 
 ANY_NUMBER = 1 << 40
 
 
-def keys_of(calls: Iterable[Call]) -> KeySet:
-    """The keys of calls with valid argument counts."""
+def keys_of(calls: Iterable[Call], *, finds_links: bool = False) -> KeySet:
+    """The keys of calls with valid argument counts. With `finds_links`, a read that follows links has only the keys
+    that it names. The caller must then lock each linked key when a speculative run reaches it."""
     keys = KeySet()
     for command, argv, database in calls:
         names = keys.writes if command.kind is _WRITE else keys.reads
@@ -53,7 +54,7 @@ def keys_of(calls: Iterable[Call]) -> KeySet:
             names.add((database, argv[1]))
         elif command.lock_rule is not None:
             keys.update(command.lock_rule(argv))
-        elif command.is_speculative and command.links is not None:
+        elif command.links is not None and (command.is_speculative or (finds_links and command.may_cross_slots)):
             names.update([(database, argv[at]) for at in command.key_positions(argv)])
         elif command.is_speculative:  # REDRAFT ONCE
             names.add((RECEIPTS, argv[2]))

@@ -76,6 +76,9 @@ class DataType:
     import_rules: tuple[ImportRule, ...] = ()
     live_import_warning: str = ""
     """Printed when a live import from Redis first meets such a value, or a write to one."""
+    replay_warning: Callable[[list[bytes], bool], str] | None = None
+    """Takes a command of the group that an import replays, and whether its key is selected. Returns a warning that is
+    printed once, or an empty string."""
 
     has_catalog: bool = False
     """Whether each database lists the keys with its values (`keyspace.catalog`). Only a `Composite` can have that, and
@@ -88,6 +91,9 @@ class DataType:
     own_effects: Mapping[bytes, Callable[[list[bytes]], list[list[bytes]]]] = field(default_factory=dict)
     """The subcommands of REDRAFT that it records as effects, whose first argument is their only key. Each has a
     function that converts a call to those for a Redis replica."""
+    for_redis: Callable[[list[list[bytes]], Callable[[str], None]], list[list[bytes]]] | None = None
+    """Rewrites a batch of effects that needs `TRANSLATION` for a Redis replica, before `own_effects` are converted. It
+    calls its second argument with the reason if the replica would not get the same data."""
 
 
 DATA_TYPES: list[DataType] = []

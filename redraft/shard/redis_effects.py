@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from itertools import chain
 
 from redraft.commands.dump_contents import content_of
 from redraft.commands.hash_arguments import MAX_DEADLINE_MS
-from redraft.commands.type_registry import OWN_EFFECTS
+from redraft.commands.type_registry import DATA_TYPES, OWN_EFFECTS
 from redraft.commands.unfinished import finished
 from redraft.rdb import encode, payload
 from redraft.rdb.formats import PLACEHOLDER_CONSUMER, VALKEY_9, Feature, Format
@@ -25,11 +25,20 @@ def for_redis(commands: bytes, rdb_format: Format) -> bytes:
 
 
 def conversion(
-    commands: bytes, rdb_format: Format, *, short_back_lengths: bool = False
+    commands: bytes,
+    rdb_format: Format,
+    *,
+    short_back_lengths: bool = False,
+    on_inexact: Callable[[str], None] = lambda _: None,
 ) -> Generator[None, None, bytes]:
-    """`for_redis` in short steps. See `encode.encode` for `short_back_lengths`."""
+    """`for_redis` in short steps. See `encode.encode` for `short_back_lengths`. `on_inexact` is called with the
+    reason if only a full copy would give the server the same data."""
+    effects = unpack_calls(commands)
+    for data_type in DATA_TYPES:
+        if data_type.for_redis is not None:
+            effects = data_type.for_redis(effects, on_inexact)
     calls = []
-    for argv in unpack_calls(commands):
+    for argv in effects:
         match argv:
             case [b"REDRAFT", b"STORE", key, record, *_] if record:
                 body = yield from _encoding(record, rdb_format, short_back_lengths=short_back_lengths)

@@ -759,7 +759,7 @@ class Speculator:
 
     @contextmanager
     def all_or_nothing(self) -> Iterator[None]:
-        """Implements that of `LinkedCalls`. Undoing a block replays the batch, so `write_step` makes that rare."""
+        """Undo the writes of a block that raises CommandError. That replays the batch; `write_step` makes it rare."""
         start = self._block_start = len(self._effects)
         try:
             yield

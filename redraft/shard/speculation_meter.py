@@ -6,6 +6,7 @@ from typing import Protocol
 
 from redraft.commands.command import UNCHECKED_PAGED_BYTES, Command
 from redraft.commands.context import Context
+from redraft.commands.growth import LINKS
 from redraft.errors import CommandError
 from redraft.shard.batch import Batch
 from redraft.values.btree.cache import PageCache
@@ -80,7 +81,8 @@ class SpeculationMeter:
 
     def begin_call(self) -> None:
         """Give the next script its own unchecked allowance, so that it does not fail for an earlier one."""
-        self._check_at = self._effect_bytes + UNCHECKED_BYTES if self._effect_bytes > 0 else UNCHECKED_BYTES
+        if self._effect_bytes <= self._check_at:  # otherwise an overdraft has skipped a check, which is now due
+            self._check_at = self._effect_bytes + UNCHECKED_BYTES if self._effect_bytes > 0 else UNCHECKED_BYTES
         self._unchecked_bytes = 0
 
     def charge_effect(self, command: Command, argv: list[bytes]) -> int:
@@ -104,9 +106,11 @@ class SpeculationMeter:
     def charge_growth(self, context: Context, command: Command, argv: list[bytes]) -> None:
         """Account for what a write is about to add to the keyspace. Raises CommandError."""
         if command.growth is not None:
-            self.charge_bytes(command.growth.bytes_for(context, argv))
-            if command.links is not None and command.links.follow is None and self._batch is not None:
-                self._batch.note_links(command.links.gives_links(context, argv))
+            if command.growth is not LINKS:
+                self.charge_bytes(command.growth.bytes_for(context, argv))
+            links = command.links
+            if links is not None and links.follow is None and links.gives_links is not None and self._batch is not None:
+                self._batch.note_links(links.gives_links(context, argv))
 
     def charge_bytes(self, size: int) -> None:
         """Account for memory that is about to be allocated. Raises CommandError."""

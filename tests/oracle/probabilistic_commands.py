@@ -115,6 +115,6 @@ t_digest_reads: st.SearchStrategy[Command] = st.one_of(
 
 _deletions = words("DEL", st.one_of(_bf, _cf, _cms, _topk, _td))
 command: st.SearchStrategy[Command] = st.one_of(
-    bloom, cuckoo, count_min, _top_k(_of("0.5 0.9 1")), t_digest_writes, t_digest_reads, words("TDIGEST.INFO", _td),
-    words("CF.LOADCHUNK", _cf, _cursor, _chunk), _deletions,
+    bloom, cuckoo, count_min, _top_k(_of("0.5 0.9 1")), t_digest_writes, t_digest_reads,
+    words(_of("TDIGEST.INFO TDIGEST.RESET"), _td), words("CF.LOADCHUNK", _cf, _cursor, _chunk), _deletions,
 )  # fmt: skip

@@ -15,6 +15,8 @@ import pytest
 
 from oracle.modules import load_options
 from oracle.test_effects_against_redis import essence
+from redraft.datatypes.probabilistic.rdb_forms.t_digest import TDigestContent
+from redraft.datatypes.probabilistic.rdb_forms.top_k import TopKContent
 from redraft.keyspace.replication import Effects, Needs
 from redraft.rdb import file, file_writer, payload
 from redraft.rdb.contents import Content, StreamContent
@@ -85,6 +87,11 @@ class LaggingReplica:
         assert b"unexpected_error_replies:0" in self._client("INFO", "stats"), commands
 
     def contents(self) -> dict[tuple[bytes, bytes], object]:
+        """`saved`, with the `lasting` part of each value."""
+        saved = self.saved()
+        return {key: (lasting(content, self.rdb_format), deadline_ms) for key, (content, deadline_ms) in saved.items()}
+
+    def saved(self) -> dict[tuple[bytes, bytes], tuple[Content, int | None]]:
         """All keys with their deadlines, even expired ones."""
         assert self._client("SAVE") == b"OK"
         found, database = {}, b"0"
@@ -95,7 +102,7 @@ class LaggingReplica:
                     database = b"%d" % item[0]
                 elif isinstance(item, file.Key):
                     content = payload.load(payload.seal(item.body, reader.version))
-                    found[database, item.name] = lasting(content, self.rdb_format), item.deadline_ms
+                    found[database, item.name] = content, item.deadline_ms
         return found
 
 
@@ -133,10 +140,35 @@ def test_every_write_has_the_same_result(replica, group, seed):
 @pytest.mark.slow
 @pytest.mark.parametrize("group", ["bf", "cf", "cms", "timeseries"])
 def test_a_replica_with_the_modules_has_the_same_filters(tmp_path, group):
-    """Redis's top-k is random, and saving changes its t-digests."""
     with ExitStack() as stack:
         replica = LaggingReplica(stack, tmp_path, server_program("redis8"), REDIS_8_8, *load_options())
         test_every_write_has_the_same_result(replica, group, seed=0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("group", ["topk", "tdigest"])
+def test_a_replica_with_the_modules_accepts_the_writes_of_other_sketches(tmp_path, group):
+    """Their estimates may differ from the source's. Their parameters and a digest's exact figures may not."""
+
+    def exact_fields(contents):
+        names = "k", "width", "depth", "decay", "compression", "minimum", "maximum", "weight"
+        return {
+            key: ([getattr(content.value.header, name, None) for name in names], deadline_ms)
+            for key, (content, deadline_ms) in contents.items()
+            if isinstance(content, TopKContent | TDigestContent)
+        }
+
+    with ExitStack() as stack:
+        replica = LaggingReplica(stack, tmp_path, server_program("redis8"), REDIS_8_8, *load_options())
+        source = World(active_expire="no")
+        recorded, steps = record(source), 0
+        for name in [name for name, document in documents().items() if document[b"group"].decode() == group]:
+            for step in run_calls(source, name, 0, rounds=1, with_json=False, with_field_ttls=True):
+                if recorded:
+                    replica.apply(for_redis(drain(recorded), REDIS_8_8))
+                    assert exact_fields(replica.saved()) == exact_fields(contents_of(source)), step
+                    steps += 1
+        assert steps > 10
 
 
 @pytest.mark.slow(quick_cases=11)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from contextlib import closing
 from random import Random
 
@@ -76,6 +77,62 @@ def test_random_commands_agree_with_the_module(ours, redis_modules, family, seed
     protocol = 2 + seed % 2
     with closing(connect(ours, protocol)) as mine, closing(connect(redis_modules.port, protocol)) as real:
         compare(mine, real, calls_of(family, seed, count=600), ALLOWANCES)
+
+
+def _digest_write(random, keys, value):
+    """A call, and the keys that it reads. The first is the one that it writes."""
+    if random.random() < 0.8:
+        return ("TDIGEST.ADD", key := random.choice(keys), *(value() for _ in range(random.randrange(2, 40)))), [key]
+    target, *sources = random.choices(keys, k=3)
+    return ("TDIGEST.MERGE", target, 2, *sources, *random.choice([(), ("OVERRIDE",)])), [target, *sources]
+
+
+def _rank_error(connection, key, observations):
+    """The sum of the errors of some ranks, each as a fraction of the observations."""
+    ascending = sorted(observations)
+    values = ascending[:: len(ascending) // 10 + 1]
+    exact = [(bisect_left(ascending, value) + bisect_right(ascending, value)) / 2 for value in values]
+    ranks = connection("TDIGEST.RANK", key, *values)[1]
+    return sum(abs(rank - wanted) for rank, wanted in zip(ranks, exact, strict=True)) / len(ascending)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_repeats", [False, True])
+def test_each_write_to_a_digest_has_the_result_of_redis_unless_means_are_equal(ours, redis_modules, has_repeats):
+    """Both servers begin each step with Redis's digests. Redis sorts equal means in an unspecified order, so the
+    centroids may then differ, but must be as accurate."""
+    random, keys, errors, exact_steps = Random(1), ["a", "b", "c"], [0.0, 0.0], 0
+    value = (lambda: random.randrange(20)) if has_repeats else random.random
+    with closing(connect(ours, 2)) as mine, closing(connect(redis_modules.port, 2)) as real:
+        for _ in range(tries(20)):
+            observations = {key: [value(), value()] for key in keys}
+            for key in keys:
+                real("DEL", key)
+                real("TDIGEST.CREATE", key, "COMPRESSION", random.choice([2, 5, 100]))
+                real("TDIGEST.ADD", key, *observations[key])
+            for _ in range(20):
+                call, (target, *sources) = _digest_write(random, keys, value)
+                used = sources if "OVERRIDE" in call else [target, *sources]
+                added = [] if sources else [*call[2:]]
+                dumps = {key: real("DUMP", key) for key in keys}
+                means = added + [mean for key in used for mean, _ in payload.load(dumps[key]).value.centroids()]
+                observations[target] = added + [number for key in used for number in observations[key]]
+                for connection in mine, real:
+                    for key in keys:
+                        connection("RESTORE", key, 0, dumps[key], "REPLACE")
+                    assert connection(*call) == ("+", b"OK")
+                digests = [payload.load(connection("DUMP", target)).value for connection in (mine, real)]
+                assert [digest.header.weight for digest in digests] == [len(observations[target])] * 2
+                if len(set(means)) == len(means):
+                    exact_steps += 1
+                    assert digests[0].centroids() == digests[1].centroids(), call
+                    reads = [draw(generators.t_digest_reads, random) for _ in range(5)]
+                    compare(mine, real, [(name, target.encode(), *rest) for name, _, *rest in reads], ALLOWANCES)
+                else:
+                    for side, connection in enumerate((mine, real)):
+                        errors[side] += _rank_error(connection, target, observations[target])
+    assert has_repeats or exact_steps > 100
+    assert 0 < errors[0] <= 1.05 * errors[1]
 
 
 def _words(prefix, numbers):

@@ -73,6 +73,21 @@ def test_errors_and_notations_agree_with_a_recording(request, ours, protocol):
     agree_with_recording(request, f"series-edges-resp{protocol}", lambda: calls, ours, protocol, exact)
 
 
+GROUPED_BACKWARDS = [
+    *lines("TS.CREATE a LABELS x 1", "TS.CREATE b LABELS x 1"),
+    *lines("TS.MADD a 1 10 a 2 20 a 31 1 a 32 2 b 3 5 b 4 7 b 45 9"),
+    *lines(*[
+        f"TS.MREVRANGE - + {count} AGGREGATION {aggregator} 10 {empty} FILTER x=1 {grouping}"
+        for aggregator in ("first", "last") for count in ("", "COUNT 2") for empty in ("", "EMPTY")
+        for grouping in ("", "GROUPBY x REDUCE sum")
+    ]),
+]  # fmt: skip
+
+
+def test_first_and_last_of_reversed_groups_agree_with_a_recording(request, ours):
+    agree_with_recording(request, "series-grouped-backwards", lambda: GROUPED_BACKWARDS, ours, 2, {})
+
+
 def added(key, samples):
     return (b"TS.MADD", *[word for time_ms, value in samples for word in (key, b"%d" % time_ms, b"%r" % value)])
 

@@ -184,6 +184,15 @@ with_current_time = st.one_of(
     _call("TS.ADD", key, "1 1 LABELS a 1"),
 )  # fmt: skip
 """Calls whose results depend on the time."""
+LONG_BUCKETS_SETUP: list[Command] = [
+    (b"DEL", b"dense"), (b"TS.CREATE", b"dense"), (b"TS.CREATE", b"dense-sums"),
+    (b"TS.CREATERULE", b"dense", b"dense-sums", b"AGGREGATION", b"sum", b"100"), (b"TS.ADD", b"dense", b"1", b"1"),
+]  # fmt: skip
+with_long_buckets = _weighted_choice(
+    (6, _call("TS.ADD dense", _integers(0, 115), _number, "ON_DUPLICATE SUM")),
+    (1, _one_of("TS.GET dense-sums LATEST", "TS.INFO dense", "TS.DEL dense 90 115")),
+)
+"""Calls that mostly stay in the open bucket of the rule that `LONG_BUCKETS_SETUP` creates."""
 _OUT_OF_ORDER = _weighted_choice((7, _samples), (1, _definitions), (5, _reads), (2, _deletions), (2, _compacted))
 _IN_ORDER = _weighted_choice((7, _samples), (2, _definitions), (5, _reads), (2, _any_rules), (2, _latest))
 

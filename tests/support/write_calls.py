@@ -88,7 +88,7 @@ _BY_COMMAND_AND_NAME = {
     "xreadgroup id": "> > > 0 2-1",
     "xautoclaim start": _IDS,
     "cms.initbydim width": "0 3",
-    "cms.incrby increment": "0 1 100 -1",  # an overflow is an error at a Redis replica too
+    "cms.incrby increment": "0 1 100 -1 4294967295",
     "topk.reserve width": "0 3",
     "vadd blob": "abcdefghijkl lkjihgfedcba abcd",
     "vadd count": "1 3",

@@ -1,9 +1,9 @@
 """Measure the server's CPU time for time series. Takes about three minutes.
 
 Fifty clients append to one stream and to one series, first without and then with pipelines. A series with a compaction
-rule is measured too. Then one client aggregates a million irregular samples, while another sends PING. The longest PING
-shows how long the query delays other clients. With --module, Redis 8.8 runs the same queries. Each figure is the median
-of the rounds.
+rule is measured too, with buckets of 60 and of 10,000 samples. Then one client aggregates a million irregular samples,
+while another sends PING. The longest PING shows how long the query delays other clients. With --module, Redis 8.8 runs
+the same queries. Each figure is the median of the rounds.
 """
 
 from __future__ import annotations
@@ -31,13 +31,19 @@ from benchmarks.load import Command, LoadError, Pool, check_replies, encode
 from benchmarks.systems import System, running
 
 PIPELINES = 1, 16
+
+
+def with_rule(bucket_ms: int) -> list[Command]:
+    """The commands that create a series with a compaction. The benchmark adds one sample for each millisecond."""
+    return [("TS.CREATE", "k"), ("TS.CREATE", "sums"), ("TS.CREATERULE", "k", "sums", "AGGREGATION", "sum", bucket_ms)]
+
+
 APPENDS = {
     "XADD": ([], ("XADD", "k", "*", "value")),
     "TS.ADD": ([("TS.CREATE", "k")], None),
-    "TS.ADD with a rule": (
-        [("TS.CREATE", "k"), ("TS.CREATE", "sums"), ("TS.CREATERULE", "k", "sums", "AGGREGATION", "sum", 60)], None
-    ),
-}  # fmt: skip
+    "TS.ADD with a rule": (with_rule(60), None),
+    "TS.ADD with long buckets": (with_rule(10_000), None),
+}
 """The commands that prepare each case, and the start of its call unless that is TS.ADD."""
 QUERIES = {
     "avg, 1,000 buckets": "TS.RANGE large - + AGGREGATION avg 1000000",

@@ -30,6 +30,7 @@ from redraft.cli.importing.target_features import ALL_FEATURES, Features
 from redraft.cli.importing.translation import REPLACING_NAMES, is_already_done
 from redraft.cli.importing.type_filter import is_source_missing, selected_commands
 from redraft.commands import absent
+from redraft.datatypes import DATA_TYPES
 from redraft.datatypes.all import TABLE
 from redraft.errors import CommandError
 from redraft.rdb.formats import Feature
@@ -45,8 +46,9 @@ UNSUPPORTED_KEYS = {
     **dict.fromkeys((b"BLESS", b"BITROAROP"), slice(2, 3)),
     **dict.fromkeys((b"ZMOVE", b"ZMOVEMEMBER"), slice(1, 3)),
 }
-"""The arguments that some unsupported commands write to."""
+"""The arguments that some commands write to, which the command table lacks or cannot find in a refused call."""
 KEYLESS_UNSUPPORTED = (b"CLUSTER", b"SFLUSH", b"TRIMSLOTS", b"FUNCTION")
+_REPLAY_WARNINGS = {each.group: each.replay_warning for each in DATA_TYPES if each.replay_warning is not None}
 
 
 def marker_name(what: bytes) -> bytes:
@@ -124,11 +126,14 @@ class ChangeApplier:
         self.pending_warnings: dict[str, str] = {}
         """What to warn of at the first command of a group, by group."""
         self.warnings: list[str] = []
-        """Those that were given."""
+        """The warnings that were printed, for the report."""
 
     def warn_of(self, group: str) -> None:
         """Give a group's pending warning, if it has one."""
-        if (warning := self.pending_warnings.pop(group, None)) is not None:
+        self._warn(self.pending_warnings.pop(group, ""))
+
+    def _warn(self, warning: str) -> None:
+        if warning and warning not in self.warnings:
             self.warnings.append(warning)
             self._notify(f"warning: {warning}")
 
@@ -154,6 +159,9 @@ class ChangeApplier:
                 continue
             if declared.group in self.pending_warnings:
                 self.warn_of(declared.group)
+            if declared.group in _REPLAY_WARNINGS and target_db is not None:
+                is_selected = self._matches is None or all(self._matches(argv[at]) for at in positions)
+                self._warn(_REPLAY_WARNINGS[declared.group](argv, is_selected))
             if not positions and self._affects_protected(argv, target_db):
                 self._on_refused(argv, "it would affect keys that the target had before the import")
                 continue

@@ -145,13 +145,15 @@ class LiveImport:
                     result |= {"refused": 0, "earlier-failures": start.failures}
                     result["drops-field-ttls"] = bool(start.timed_hashes) or Feature.FIELD_TTLS not in self._features
                     applier.databases |= occupied
+                    self._warn_of_types(applier, None)
                 else:
-                    snapshot, result = self._load(load_shards, existing, deadlines, cuts_over=pause is not None)
+                    snapshot, result = self._load(
+                        load_shards, applier, existing, deadlines, cuts_over=pause is not None
+                    )
                     start = StreamPosition(
                         self._link.id, self._link.began_at, 0, result["refused"], self._hashes_losing_ttls(snapshot)
                     )
                     applier.databases |= {*snapshot.keys}
-                self._warn_of_types(applier, snapshot)
                 replay = Replay(self._link, applier, shards, start, self._line)
                 result |= self._replicate(_Replication(shards, applier, replay, deadlines, evictions, snapshot), pause)
         finally:
@@ -172,11 +174,12 @@ class LiveImport:
                     applier.warn_of(data_type.group)
 
     def _load(
-        self, shards: Shards, existing: str, deadlines: Deadlines, *, cuts_over: bool
+        self, shards: Shards, applier: ChangeApplier, existing: str, deadlines: Deadlines, *, cuts_over: bool
     ) -> tuple[SourceSummary, dict[str, Any]]:
         """Import the snapshot, and return its summary and the report so far. Raises UserError."""
         saved = self._receive_snapshot()
         self._check_field_ttls(self._hashes_losing_ttls(saved.found), cuts_over=cuts_over)
+        self._warn_of_types(applier, saved.found)
         loader = Loader(
             self._connector,
             shards,

@@ -25,6 +25,8 @@ MAX_ERROR_RATE = 0.25
 """A higher rate is lowered to this."""
 TIGHTENING = 0.5
 """The ratio of a layer's error rate to that of the one before."""
+STEEP_EXPANSION = 4
+"""Up to this expansion, a new layer is at most a few times as large as the memory that the filter already has."""
 LAYER_BYTES = 256
 """The memory of a `Layer`."""
 _LN_2, _LN_2_SQUARED = 0.693147180559945, 0.480453013918201
@@ -76,6 +78,15 @@ def hashes_of(item: bytes) -> Hashes:
     return first, hash_64(words, size, first)
 
 
+def _with_bit(block: bytes, offset: int, mask: int) -> bytes:
+    """A block in which one bit of the byte at an offset is set."""
+    if block and block[offset] & mask:
+        return block
+    changed = bytearray(block or ZEROS)
+    changed[offset] |= mask
+    return bytes(changed)
+
+
 class BloomFilter(Composite[Header]):
     """Its one sequence has the blocks of all layers."""
 
@@ -98,16 +109,26 @@ class BloomFilter(Composite[Header]):
         """The number of blocks that adding an item may change."""
         return self.header.layers[-1].hash_count
 
+    new_blocks_per_item = blocks_per_item
+
     def min_dump_bytes(self) -> int:
         return self.size_bytes
 
-    def growth_bytes(self, count: int) -> int:
-        """About the size of the layers that some more items may need."""
+    @property
+    def grows_steeply(self) -> bool:
+        """Whether a new layer may be out of proportion to the filter and to the items that fill it."""
+        return self.header.expansion > STEEP_EXPANSION and not self.header.flags & NON_SCALING
+
+    def growth_bytes(self, items: list[bytes], *, is_exact: bool) -> int:
+        """About what some more items may allocate in new layers. Unless `is_exact`, other items may come first."""
         header, last = self.header, self.header.layers[-1]
-        excess = header.count + count - last.first_count - last.capacity
+        excess = header.count + len(items) - last.first_count - last.capacity
+        if not is_exact and self.grows_steeply:
+            excess = max(excess, len(items))
         if excess <= 0 or header.flags & NON_SCALING:
             return 0
-        return last.size_bytes * header.expansion * -(-excess // last.capacity)
+        layers_bytes = last.size_bytes * header.expansion * -(-excess // last.capacity)
+        return min(layers_bytes, excess * last.hash_count * blocks.BLOCK_BYTES)
 
     def counts(self) -> list[int]:
         """The number of items in each layer."""
@@ -158,11 +179,6 @@ class BloomFilter(Composite[Header]):
         (number, step), bits, first_bit = hashes, layer.bits, 8 * layer.address
         for _ in range(layer.hash_count):
             bit = first_bit + number % bits
-            position, offset, mask = bit >> BLOCK_BITS + 3, bit >> 3 & OFFSET_MASK, 1 << (bit & 7)
-            block = items[position] or ZEROS
-            if not block[offset] & mask:
-                changed = bytearray(block)
-                changed[offset] |= mask
-                items[position] = bytes(changed)
+            items.modify(bit >> BLOCK_BITS + 3, _with_bit, bit >> 3 & OFFSET_MASK, 1 << (bit & 7))
             number = number + step & MASK_64
         self.header.count += 1

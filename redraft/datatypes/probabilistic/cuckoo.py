@@ -71,6 +71,8 @@ class CuckooFilter(Composite[Header]):
     type_name: ClassVar[bytes] = b"MBbloomCF"
     tag: ClassVar[int] = 12
     header_class = Header
+    new_blocks_per_item = 1
+    """Adding an item allocates at most this many blocks, since only full buckets have fingerprints to displace."""
 
     def header_bytes(self) -> int:
         return LAYER_BYTES * len(self.header.layers)
@@ -92,9 +94,18 @@ class CuckooFilter(Composite[Header]):
     def min_dump_bytes(self) -> int:
         return self.size_bytes
 
-    def growth_bytes(self, count: int) -> int:
-        """About the size of the layers that some more items may need. Even a few copies of one item can need one."""
-        return self.layer_bytes(self.header.layers[-1]) * self.header.expansion
+    @property
+    def grows_steeply(self) -> bool:
+        """Whether a new layer may be out of proportion to the filter. Even a few copies of one item can need one."""
+        return self.header.expansion > 1
+
+    def growth_bytes(self, items: list[bytes], *, is_exact: bool) -> int:
+        """About what some more items may allocate in new layers. Unless `is_exact`, other items may come first. While
+        the filter is at most half full, only repeated items are likely to need a layer."""
+        header = self.header
+        has_room = 2 * (header.count + len(items)) <= self.size_bytes and (is_exact or not self.grows_steeply)
+        overflowing = len(items) - len(set(items)) if has_room else len(items)
+        return min(self.layer_bytes(header.layers[-1]) * header.expansion, overflowing * blocks.BLOCK_BYTES)
 
     def append_layer(self, bucket_count: int, *, is_allocated: bool = True) -> None:
         """Add an empty layer."""

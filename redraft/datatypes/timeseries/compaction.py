@@ -8,13 +8,42 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from redraft.datatypes.timeseries import linking
-from redraft.datatypes.timeseries.chunks import MAX_MS, Sample
+from redraft.datatypes.timeseries.chunks import MAX_MS, RAW, Sample
 from redraft.datatypes.timeseries.rules import NO_TIME, Aggregator, Rule
 from redraft.datatypes.timeseries.series import Header, Series
 
 Changes = list[list[bytes]]
 
+MAX_DEFERRED_BYTES = 64 * RAW.size
+
 _ZERO_IF_EMPTY = (Aggregator.SUM, Aggregator.COUNT, Aggregator.COUNTNAN)
+
+
+def stays_in_open_buckets(header: Header, time_ms: int) -> bool:
+    """Whether a sample that follows all others opens no bucket."""
+    for rule in header.rules:  # noqa: SIM110 - a generator would cost more than the test
+        if rule.open_ms == NO_TIME or time_ms >= rule.end_of(rule.open_ms):
+            return False
+    return True
+
+
+def is_in_open_buckets(header: Header, time_ms: int) -> bool:
+    """Whether every rule's open bucket has both a timestamp and the last sample. A sample with that timestamp then
+    changes no destination. It opens no bucket, so the answer for other timestamps stays the same."""
+    last = header.last()
+    if last is None:
+        return False
+    for rule in header.rules:  # noqa: SIM110 - a generator would cost more than the test
+        if not rule.open_ms == rule.start_of(time_ms) == rule.start_of(last[0]):
+            return False
+    return True
+
+
+def defer(header: Header, raw: bytes) -> None:
+    """Account for an appended sample that `stays_in_open_buckets`. Summarizing many at once costs much less."""
+    header.deferred += raw
+    if len(header.deferred) >= MAX_DEFERRED_BYTES:
+        header.update_rules()
 
 
 def changes_destinations(header: Header, time_ms: int) -> bool:
@@ -27,6 +56,7 @@ def changes_destinations(header: Header, time_ms: int) -> bool:
 
 def on_appended(header: Header, sample: Sample, *, is_first: bool) -> Changes:
     """Account for a sample that follows all others, or `is_first` of its series."""
+    header.update_rules()
     changes = []
     rules = []
     for old in header.rules:
@@ -46,6 +76,7 @@ def on_appended(header: Header, sample: Sample, *, is_first: bool) -> Changes:
 def on_upserted(series: Series, time_ms: int) -> Changes:
     """Account for a sample that was inserted before the last one, or has replaced one."""
     header = series.header
+    header.update_rules()
     last = header.last()
     assert last is not None
     changes = []
@@ -68,6 +99,7 @@ def on_deleted(series: Series, from_ms: int, to_ms: int) -> Changes:
     """Account for the deletion of a range. If that has emptied the open bucket, an earlier one is opened again.
     A destination loses only that bucket and those of the range: it may have others that the source no longer has."""
     header = series.header
+    header.update_rules()
     last = header.last()
     changes = []
     rules = []
@@ -118,6 +150,7 @@ def _update(series: Series, bucket: Rule) -> list[bytes]:
 def latest_sample(source: Header, destination: bytes) -> Sample | None:
     """What the open bucket of a source's rule would add to its destination now."""
     rule = source.rule_for(destination)
-    if rule is None or rule.open_ms == NO_TIME or not (rule.has_value() or rule.aggregator in _ZERO_IF_EMPTY):
+    if rule is None or rule.open_ms == NO_TIME:
         return None
-    return rule.open_ms, rule.value()
+    rule = source.current(rule)
+    return (rule.open_ms, rule.value()) if rule.has_value() or rule.aggregator in _ZERO_IF_EMPTY else None

@@ -43,7 +43,8 @@ DROP_RULE = b"DROP-RULE"
 FORGET_RULE = b"FORGET-RULE"
 """Like `DROP_RULE`, for a rule that no longer counts."""
 SET_SOURCE = b"SET-SOURCE"
-"""`[source]`"""
+"""`[source [former-key ...]]`. Only `replica_order` uses the former keys: the other ends of links that have ended, and
+would otherwise forbid the rule."""
 SET_LINKS = b"SET-LINKS"
 """`links`: replace the source and the rules, without an event."""
 REDIRECT = b"REDIRECT"
@@ -211,7 +212,8 @@ def create_rule(calls: LinkedCalls, source_key: bytes, rule: Rule) -> Any:
     settings = rule.aggregator.word, b"%d" % rule.duration_ms, b"%d" % rule.align_ms
     with calls.all_or_nothing():
         _write(calls, step(source_key, ADD_RULE, key, *settings))
-        _write(calls, step(key, SET_SOURCE, source_key))
+        former = sorted({*linked_keys(Header(source=source.source)), *linked_keys(destination)} - {source_key, key})
+        _write(calls, step(key, SET_SOURCE, source_key, *former))
     return OK
 
 
@@ -233,6 +235,7 @@ def rename(calls: LinkedCalls, argv: list[bytes]) -> Any:
     """Execute a RENAME or RENAMENX that will succeed once its series has no links, and keep its rules."""
     _, old, new = argv
     header = required(heads(calls, [old])[old])
+    header.update_rules()
     others = heads(calls, linked_keys(header)) | {new: errors.NO_KEY, old: errors.NO_KEY}
     source, rules = confirmed(old, header, others)
     with calls.all_or_nothing():

@@ -112,6 +112,11 @@ def _filtered(block: Block, query: RangeQuery) -> Block:
     return block
 
 
+def reversed_result(result: Result) -> Result:
+    """The same rows in the opposite order."""
+    return [block.take(slice(None, None, -1)) for block in reversed(result)]
+
+
 def merged(results: Sequence[Result], reducer: Aggregator, query: RangeQuery) -> Computation[Result]:
     """Reduce the results of several series to one, as GROUPBY does. Each has one column."""
     sign = -1 if query.is_reversed else 1

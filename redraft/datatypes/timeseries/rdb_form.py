@@ -71,7 +71,7 @@ class SeriesContent(ModuleContent):
     def canonical(self) -> object:
         """The settings, labels and retained samples. A DUMP from Redis has no rules to compare."""
         header = self.series.header
-        settings = replace(header, key=b"", source=None, rules=(), chunked_samples=0, tail=b"")
+        settings = replace(header, key=b"", source=None, rules=(), chunked_samples=0, tail=b"", deferred=b"")
         return settings, b"".join(_raw_runs(self.series, header.retained_from_ms()))
 
     def encode(self) -> bytes:
@@ -88,7 +88,7 @@ class SeriesContent(ModuleContent):
             b"" if header.source is None else items.string(header.source),
             items.unsigned(header.ignored_ms), items.double(header.ignored_difference),
             items.unsigned(len(header.labels)), *map(items.string, chain.from_iterable(header.labels)),
-            items.unsigned(len(header.rules)), *map(rule_items, header.rules),
+            items.unsigned(len(header.rules)), *map(rule_items, map(header.current, header.rules)),
             items.unsigned(len(encoded_chunks)), *encoded_chunks, items.END,
         ])  # fmt: skip
 

@@ -7,7 +7,7 @@ import math
 from msgspec.structs import replace
 
 from redraft.datatypes.timeseries.chunks import MAX_MS, canonical
-from redraft.datatypes.timeseries.rules import NO_TIME, SCALE, SPREADS, Aggregator, Rule, Summary
+from redraft.datatypes.timeseries.rules import EXTREMES, NO_TIME, SCALE, SPREADS, Aggregator, Rule, Summary
 from redraft.rdb import module_items as items
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.module_items import ItemReader
@@ -15,7 +15,6 @@ from redraft.rdb.module_items import ItemReader
 UNFLAGGED_VERSION = 7
 """From this version on, only `first` has a flag for whether its value is unset."""
 HAS_VALUE_VERSION = 9
-_EXTREMES = (Aggregator.MIN, Aggregator.MAX, Aggregator.RANGE)
 _MAX_COUNT = 1 << 53
 _INVALID = "a compaction rule is invalid"
 
@@ -31,7 +30,7 @@ def rule_items(rule: Rule) -> bytes:
 def _state_of(rule: Rule) -> list[float | int]:
     summary = rule.summary
     aggregator = rule.aggregator
-    if aggregator in _EXTREMES:
+    if aggregator in EXTREMES:
         return [summary.maximum, summary.minimum]
     if aggregator in SPREADS:
         return [summary.total, summary.squares, summary.count]
@@ -86,7 +85,7 @@ def _read_state(source: ItemReader, aggregator: Aggregator, version: int) -> Sum
     def number() -> float:
         return canonical(source.double())
 
-    if aggregator in _EXTREMES:
+    if aggregator in EXTREMES:
         return Summary(count=1, maximum=number(), minimum=number())
     if aggregator in SPREADS:
         return Summary(total=number(), squares=number(), count=_count(source.unsigned()))

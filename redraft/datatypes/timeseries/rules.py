@@ -8,7 +8,7 @@ from __future__ import annotations
 import enum
 import math
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import reduce
 from itertools import compress, repeat
 from operator import add, eq, mul
@@ -54,6 +54,13 @@ BY_WORD = {aggregator.word: aggregator for aggregator in Aggregator}
 SPREADS = frozenset({Aggregator.STD_P, Aggregator.STD_S, Aggregator.VAR_P, Aggregator.VAR_S})
 OF_SAMPLE = frozenset({Aggregator.STD_S, Aggregator.VAR_S})
 DEVIATIONS = frozenset({Aggregator.STD_P, Aggregator.STD_S})
+EXTREMES = frozenset({Aggregator.MIN, Aggregator.MAX, Aggregator.RANGE})
+_TOTALS = SPREADS | {Aggregator.SUM, Aggregator.AVG}
+
+
+def _added(total: float, values: Iterable[float]) -> float:
+    """A total with further values, which are added in order. `sum` rounds differently from Python 3.12 on."""
+    return canonical(reduce(add, values, total))
 
 
 def variance(count: Any, total: Any, squares: Any) -> Any:
@@ -73,8 +80,8 @@ def trapezoid(before: tuple[Any, Any], after: tuple[Any, Any]) -> Any:
 
 
 class Summary(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What is known of a bucket's samples. Only `nan_count` covers those that are NaN. An imported summary has only the
-    fields that its aggregator needs."""
+    """What is known of a bucket's samples. Only `nan_count` covers those that are NaN. Only the fields that its rule's
+    aggregator needs are valid."""
 
     count: int = 0
     nan_count: int = 0
@@ -124,33 +131,51 @@ class Rule(msgspec.Struct, frozen=True, array_like=True, gc=False):
         """The rule with further samples in its open bucket."""
         old = self.summary
         nan_count = old.nan_count + len(values)
-        is_number = list(map(eq, values, values))
-        if not all(is_number):
+        if math.isnan(sum(values)):  # the fastest test that no NaN escapes
+            is_number = list(map(eq, values, values))
             times = list(compress(times, is_number))
             values = list(compress(values, is_number))
         nan_count -= len(values)
         if not values:
             return replace(self, summary=replace(old, nan_count=nan_count))
-        area, area_from_ms = self._area_with(times, values) if self.aggregator is Aggregator.TWA else (0.0, 0)
-        summary = Summary(
+        summary = replace(
+            old,
             count=old.count + len(values),
             nan_count=nan_count,
-            total=canonical(reduce(add, values, old.total)),  # `sum` rounds differently from Python 3.12 on
-            scaled_total=canonical(reduce(add, map(mul, values, repeat(SCALE)), old.scaled_total)),
-            squares=canonical(reduce(add, map(mul, values, values), old.squares)),
-            minimum=min(old.minimum, *values),
-            maximum=max(old.maximum, *values),
             first=old.first if old.count else values[0],
             last=values[-1],
             last_ms=times[-1],
-            area=canonical(area),
-            area_from_ms=area_from_ms,
+            **self._accumulated(times, values),
         )
         return replace(self, summary=summary)
+
+    def _accumulated(self, times: Sequence[int], values: Sequence[float]) -> dict[str, Any]:
+        """The fields of the summary that the aggregator computes from every value, with further numbers."""
+        old = self.summary
+        aggregator = self.aggregator
+        if aggregator in EXTREMES:
+            return {"minimum": min(old.minimum, min(values)), "maximum": max(old.maximum, max(values))}
+        if aggregator is Aggregator.TWA:
+            area, area_from_ms = self._area_with(times, values)
+            return {"area": canonical(area), "area_from_ms": area_from_ms}
+        fields = {}
+        if aggregator in _TOTALS:
+            fields["total"] = _added(old.total, values)
+        if aggregator is Aggregator.AVG:
+            fields["scaled_total"] = _added(old.scaled_total, map(mul, values, repeat(SCALE)))
+        elif aggregator in SPREADS:
+            fields["squares"] = _added(old.squares, map(mul, values, values))
+        return fields
 
     def with_last(self, sample: Sample) -> Rule:
         """Like `extended` for the source's last sample, if the summary covers all earlier ones of the bucket."""
         return replace(self.extended([sample[0]], [sample[1]]), before_last=self.summary)
+
+    def appended(self, times: Sequence[int], values: Sequence[float]) -> Rule:
+        """Like `extended` for the source's newest samples, of which there must be at least one."""
+        if self.before_last is None:
+            return self.extended(times, values)
+        return self.extended(times[:-1], values[:-1]).with_last((times[-1], values[-1]))
 
     def _area_with(self, times: Sequence[int], values: Sequence[float]) -> tuple[float, int]:
         old = self.summary

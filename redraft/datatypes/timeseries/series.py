@@ -5,7 +5,8 @@ chunks (`chunks`).
 
 Samples beyond the retention period are hidden at once, and deleted by whole chunks whenever a new chunk is made.
 
-Invariants (`check`): timestamps ascend through the chunks and then the tail; the tail is empty only if the series is.
+Invariants (`check`): timestamps ascend through the chunks and then the tail; the tail is empty only if the series is;
+only a series with rules has deferred samples.
 """
 
 from __future__ import annotations
@@ -65,6 +66,9 @@ class Header(msgspec.Struct, array_like=True, gc=False):
     chunked_samples: int = 0
     tail: bytes = b""
     """The raw samples after the last chunk."""
+    deferred: bytes = b""
+    """Raw samples that belong to the open bucket of every rule, and that the summaries in `rules` do not include yet.
+    Whoever reads a summary or changes `rules` must allow for them, by `current` or `update_rules`."""
 
     def last(self) -> Sample | None:
         """The sample with the highest timestamp."""
@@ -78,6 +82,16 @@ class Header(msgspec.Struct, array_like=True, gc=False):
     def rule_for(self, destination: bytes) -> Rule | None:
         """The rule with a destination."""
         return next((rule for rule in self.rules if rule.destination == destination), None)
+
+    def current(self, rule: Rule) -> Rule:
+        """One of `rules` with the deferred samples in its summary."""
+        return rule.appended(*chunks.unpack_raw(self.deferred)) if self.deferred else rule
+
+    def update_rules(self) -> None:
+        """Add the deferred samples to the summaries."""
+        if self.deferred:
+            self.rules = tuple(map(self.current, self.rules))
+            self.deferred = b""
 
 
 class Series(Composite[Header], Linked):
@@ -98,7 +112,7 @@ class Series(Composite[Header], Linked):
     def header_bytes(self) -> int:
         header = self.header
         size = len(header.key) + len(header.tail) + LABEL_BYTES * len(header.labels) + RULE_BYTES * len(header.rules)
-        return size + sum(map(len, chain.from_iterable(header.labels)))
+        return size + len(header.deferred) + sum(map(len, chain.from_iterable(header.labels)))
 
     def has_links(self) -> bool:
         return bool(self.header.rules) or self.header.source is not None
@@ -108,6 +122,7 @@ class Series(Composite[Header], Linked):
         if not (may_keep_links and header.key == key):
             header.source = None
             header.rules = ()
+            header.deferred = b""
         header.key = key
 
     # Reading.
@@ -255,6 +270,7 @@ class Series(Composite[Header], Linked):
         assert all(before < after for before, after in pairwise(chain.from_iterable(times for times, _ in runs)))
         assert sum(map(chunks.count_of, self.chunks)) <= self.header.chunked_samples
         assert self.header.tail or not self.header.chunked_samples
+        assert self.header.rules or not self.header.deferred
 
 
 def _first_number(runs: Iterator[Iterator[Sample]]) -> Sample | None:

@@ -181,9 +181,10 @@ class Dispatcher:
                 command.denies_oom
                 and self._shard.batch.logged_bytes + len(packed) >= self._memory_quota.remaining_bytes
             )
-            or (command.growth is not None and not self._reserve_memory(session, command, commands))
         ):
             self._route_each(session, command, commands, permit)
+            return
+        if command.growth is not None and self._divert_writes(session, command, commands, permit):
             return
         if len(commands) > 1 and len(commands) > (limit := self._slices.max_calls(command)):
             self._slices.preempt(session, commands[limit:])
@@ -337,10 +338,20 @@ class Dispatcher:
             session.out.append(encode_all(replies, session.protocol))
         return replies is not None
 
-    def _reserve_memory(self, session: Session, command: Command, commands: list[list[bytes]]) -> bool:
-        """Reserve memory for one time slice of a run of writes. Returns whether they are certain to fit."""
-        calls = [(command, argv, session.database) for argv in commands[: self._slices.max_calls(command)]]
-        return self._quota.admit(calls, may_wait=True) is Verdict.LOG
+    def _divert_writes(
+        self, session: Session, command: Command, commands: list[list[bytes]], permit: ReadPermit
+    ) -> bool:
+        """Dispatch a run of writes that cannot be logged as they are, and return True. Otherwise only reserve memory
+        for one time slice of them."""
+        limit = self._slices.max_calls(command)
+        verdict = self._quota.admit_run(command, commands[:limit], session.database)
+        if verdict is Verdict.FOLLOW:
+            if len(commands) > limit:
+                self._slices.preempt(session, commands[limit:])
+            self._access.write(session, speculative_form(command), commands[:limit])
+        elif verdict is not Verdict.LOG:
+            self._route_each(session, command, commands, permit)
+        return verdict is not Verdict.LOG
 
     def _may_batch_script(self, session: Session) -> bool:
         """Calls in a later batch would prevent deferring the session's earlier scripts (`time_slices`)."""

@@ -33,7 +33,7 @@ from redraft.resp.reply import NIL_ARRAY
 from redraft.shard.watch_record import WatchRecord
 from redraft.sharding.transactions.continuations import Continuations
 from redraft.sharding.transactions.execution import MAX_UNIT_BYTES, TOO_LARGE, Execution, UnitState
-from redraft.sharding.transactions.footprint import shards_of
+from redraft.sharding.transactions.footprint import is_linked_read, keys_to_lock, shards_of
 from redraft.sharding.transactions.operation import MAX_BATCH_WEIGHT, Operation
 from redraft.sharding.transactions.prediction.calls import Continuing, RunAborted
 from redraft.sharding.transactions.prediction.coverage import Discovered
@@ -82,7 +82,7 @@ class Unit(UnitState):
         """The calls that shards execute."""
         return [step[:3] for step in self.steps if step.answer is None]
 
-    def keys(self, find: Callable[[list[Call]], KeySet] = keys_of) -> KeySet:
+    def keys(self, find: Callable[[list[Call]], KeySet] = keys_to_lock) -> KeySet:
         """The keys that it is known to use."""
         keys = find(self.calls())
         if self.discovered is not None:
@@ -103,6 +103,8 @@ def needs_speculation(command: Command, argv: list[bytes] | None = None) -> bool
         return True
     if growth is not None and command.links is not None and command.links.follow and command.links.keys is None:
         return True
+    if command.links is not None and command.may_cross_slots is not None:
+        return argv is None or is_linked_read(command, argv)
     if growth is None or growth.basis in ALLOCATES_NOTHING:
         return command.has_inner_calls or command.is_coordinated
     return argv is None or growth.applies is None or growth.applies(argv)

@@ -8,12 +8,14 @@ from typing import NamedTuple
 
 from redraft.commands.command import Command, Reply
 from redraft.commands.errors import SNAPSHOT_LOST
+from redraft.commands.snapshots import RELOADED
 from redraft.errors import CommandError
 from redraft.node.sessions.session import Session
 from redraft.sharding.transactions.execution import Execution
 from redraft.sharding.transactions.prediction.calls import Continuation, Continuing
 
 MAX_REPEATS = 4
+_LOST = SNAPSHOT_LOST, RELOADED
 
 
 class _Call(NamedTuple):
@@ -81,7 +83,7 @@ class Continuations:
     def _should_repeat(self) -> bool:
         if self._continuing is Continuing.ONCE or self._session.closed or self._session.details.has_input_ended:
             return False
-        return any(isinstance(reply, CommandError) and reply.text == SNAPSHOT_LOST for reply in self._replies.values())
+        return any(isinstance(reply, CommandError) and reply.text in _LOST for reply in self._replies.values())
 
     def resolved(self, reply: Reply) -> Reply:
         """The final form of a result of `run_step`, or of any other reply."""

@@ -27,7 +27,7 @@ from redraft.shard.script_context import LoggedCall
 from redraft.shard.trial import END_OF_UNIT, WAS_CHANGED, Trial
 from redraft.sharding.transactions.collaborators import ClientDialect
 from redraft.sharding.transactions.databases import highest_database, known_databases
-from redraft.sharding.transactions.footprint import keys_by_shard, shards_of
+from redraft.sharding.transactions.footprint import is_linked_read, keys_by_shard, keys_to_lock, shards_of
 from redraft.sharding.transactions.multikey.dispatch import execute_spanning
 from redraft.sharding.transactions.multikey.linked import follow_links
 from redraft.sharding.transactions.prediction.calls import Continuing, RunAborted, ShardCalls
@@ -191,7 +191,8 @@ class Execution:
         self.session = session
         self._remote_ns = 0
         started_ns = self._monotonic_ns()
-        self._passes_reply = not command.has_inner_calls and len(shards_of(self._slot_map, command, argv)) == 1
+        reads_replies = command.has_inner_calls or (command.links is not None and is_linked_read(command, argv))
+        self._passes_reply = not reads_replies and len(shards_of(self._slot_map, command, argv)) == 1
         try:
             reply = self.execute(command, argv, database)
         finally:
@@ -344,9 +345,10 @@ class Execution:
             if command.links is not None and command.links.follow is not None and command.kind is Kind.DATA_WRITE:
                 return self._execute_linked(command, command.links, argv, database)
             shards = shards_of(self._slot_map, command, argv)
-            if len(shards) > 1 or command.is_coordinated:
+            is_linked = command.links is not None and is_linked_read(command, argv)
+            if len(shards) > 1 or command.is_coordinated or is_linked:
                 if self._is_in_script:
-                    self._require_all(shards, keys_of([(command, argv, database)]))
+                    self._require_all(shards, keys_to_lock([(command, argv, database)]))
                 return self._execute_spanning(command, argv, database)
             return self.call(shards[0] if shards else min(self._grants), database, argv)
         except CommandError as error:

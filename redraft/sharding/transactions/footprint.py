@@ -3,14 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import partial
 from operator import attrgetter
 
 from redraft.commands.command import Command
+from redraft.commands.lock_keys import keys_of
 from redraft.errors import CommandError
 from redraft.keyspace.key_set import KeySet
 from redraft.node.base.slot_map import SlotMap
 from redraft.sharding.transactions.splitting import spans_all_shards
 from redraft.slots import key_slot, slots_of
+
+
+def is_linked_read(command: Command, argv: list[bytes]) -> bool:
+    """Whether a call reads the keys to which the links of its own lead (`commands.links`). Only a run finds those."""
+    return command.links is not None and command.may_cross_slots is not None and command.may_cross_slots(argv)
+
+
+keys_to_lock = partial(keys_of, finds_links=True)
+"""The keys that a coordinator locks before it runs some calls."""
 
 
 def shards_of(slot_map: SlotMap, command: Command, argv: list[bytes]) -> Sequence[int]:
@@ -19,7 +30,8 @@ def shards_of(slot_map: SlotMap, command: Command, argv: list[bytes]) -> Sequenc
     if command.uses_one_slot:
         return (slot_map.owners[key_slot(argv[command.first_key])],)
     try:
-        if spans_all_shards(command) or (command.may_cross_slots is not None and command.may_cross_slots(argv)):
+        may_use_any_key = command.may_cross_slots is not None and command.may_cross_slots(argv)
+        if spans_all_shards(command) or (may_use_any_key and not is_linked_read(command, argv)):
             return slot_map.all_shards()
         return [*{slot_map.owners[key_slot(argv[position])] for position in command.key_positions(argv)}]
     except CommandError:

@@ -11,11 +11,16 @@ import pytest
 from oracle import probabilistic_commands
 from oracle.drawing import draw
 from oracle.routes import DIRECT_ROUTES, LAYOUTS, SCRIPT_ROUTES, cluster, lines, observe_fleet
+from redraft.assembly.commands import TABLE
+from redraft.commands.context import Context
 from redraft.datatypes.probabilistic import blocks
 from redraft.errors import UncatchableError
+from redraft.keyspace.keyspace import Keyspace
 from redraft.levels import MODULE_TYPES
+from redraft.node.replica.memory.write_quota import MIN_OVERSHOOT_BYTES
 from redraft.rdb import payload
 from redraft.resp.reply import OK
+from redraft.sharding.transactions.client_operations import needs_speculation
 from support.pages import PagedShell
 from support.processes import ReplyError
 from support.shell import Shell
@@ -136,6 +141,7 @@ def test_a_filter_that_exceeds_maxmemory_is_refused():
 
 
 MANY = " ".join(map(str, range(8000)))
+TWENTIES = ["BF.MADD k " + " ".join(map(str, range(start, start + 20))) for start in range(0, 100, 20)]
 
 
 @pytest.mark.parametrize(
@@ -160,6 +166,51 @@ def test_items_that_would_allocate_a_large_layer_are_refused():
     client("BF.RESERVE k 0.01 2000 EXPANSION 32768")
     client("BF.MADD", "k", *range(1500))
     assert client("BF.MADD", "k", *range(1500, 9000)).args[0].startswith("OOM")
+
+
+@pytest.mark.slow(quick_cases=2)
+@pytest.mark.parametrize(
+    ("before", "calls"),
+    [
+        (["BF.ADD k x"], ["DEL k", "BF.RESERVE k 0.01 2000 EXPANSION 32768", "BF.MADD k MANY"]),
+        ([], ["BF.RESERVE k 1e-300 30 EXPANSION 32768", "BF.MADD k " + " ".join(map(str, range(100)))]),
+        (["BF.RESERVE k 1e-300 30 EXPANSION 32768"], TWENTIES),
+        (["BF.ADD k x"], ["DEL k", "BF.INSERT k CAPACITY 30 ERROR 1e-300 EXPANSION 32768 ITEMS a", *TWENTIES]),
+        (["BF.RESERVE j 1e-300 30 EXPANSION 32768"], ["RENAME j k", *TWENTIES]),
+    ],
+)
+def test_pipelined_items_do_not_allocate_a_large_layer_unchecked(before, calls):
+    world = World(maxmemory=8 << 20)
+    client = world.connect()
+    client.pipeline("PING", *before)
+    assert client.pipeline(*(call.replace("MANY", MANY) for call in calls))[-1].args[0].startswith("OOM")
+    assert world.node.shards[0].shard.keyspace.memory_bytes() < (8 << 20) + MIN_OVERSHOOT_BYTES
+
+
+def test_items_that_allocate_little_are_admitted_although_the_next_layer_is_large():
+    client = World(maxmemory=8 << 20).connect()
+    client("BF.RESERVE k 0.01 7999 EXPANSION 32768")
+    assert len(client(f"BF.MADD k {MANY}")) == 8000
+    client("CF.RESERVE c 1000000 EXPANSION 128")
+    assert client(f"CF.INSERT c ITEMS {MANY}") == [1] * 8000
+
+
+@pytest.mark.parametrize("call", ["'CF.ADD', 'k', i", "'CF.INSERT', 'k', 'ITEMS', i, -i, i .. 'x', i .. 'y'"])
+def test_a_script_is_not_charged_for_items_that_fit_in_a_filter(call):
+    client = World(memory_capacity=64 << 20).connect()
+    client("CF.RESERVE k 1000000")
+    assert client("EVAL", f"for i = 1, 3000 do redis.call({call}) end return 1", 0) == 1
+
+
+@pytest.mark.parametrize("call", ["BF.ADD k a", "CF.ADD k a", "CF.ADDNX k a", "BF.MADD k a b c"])
+def test_a_few_items_need_no_speculation_across_shards(call):
+    argv = call.encode().split()
+    assert not needs_speculation(TABLE.lookup(argv), argv)
+
+
+def test_a_filter_that_grows_steeply_reserves_its_own_size():
+    argv = b"BF.RESERVE k 0.01 100000000 EXPANSION 8".split()
+    assert TABLE.lookup(argv).growth.bytes_for(Context(Keyspace(), writes=False), argv) > 100 << 20
 
 
 def test_a_compaction_leaves_the_unused_blocks_unallocated():

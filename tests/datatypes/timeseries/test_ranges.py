@@ -118,6 +118,7 @@ def test_groups_do_not_depend_on_the_steps(monkeypatch):
 )
 def test_a_long_query_sees_one_instant_while_others_are_served(query):
     world = World(paged_value_size=1024, page_size=1024)
+    world.node.memory.value_cache.begin_converting()
     reader, writer = world.connect(), world.connect()
     writer("TS.CREATE k CHUNK_SIZE 48 LABELS a b")
     writer("REDRAFT", "LOAD-SERIES", "k", chunks.pack_raw(range(20_000), [1.0] * 20_000))
@@ -130,6 +131,7 @@ def test_a_long_query_sees_one_instant_while_others_are_served(query):
     reader.ask(query, "EXISTS k")
     while not world.node.clients.incremental.unfinished:
         world.tick()
+    assert world.node.first_shard.shard.keyspace.cold_store.pages.pins
     writer.ask("TS.DEL k 5000 15000", "DEL k", "SAVE")
     replies = []
     while len(replies) < 2:

@@ -59,6 +59,7 @@ def damaged(random, body):
     return payload.seal(bytes(data))
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("seed", range(tries(4)))
 def test_a_damaged_payload_is_refused_unlogged_or_gives_a_usable_series(bodies, seed):
     random, world, refused = Random(seed), World(), 0

@@ -11,8 +11,11 @@ from redraft.datatypes.timeseries import chunks, compaction, linking
 from redraft.datatypes.timeseries.commands import steps
 from redraft.datatypes.timeseries.rules import BY_WORD
 from redraft.errors import CommandError
+from redraft.keyspace.key_set import SCRIPTS
 from redraft.keyspace.replication import Role
+from redraft.rdb import payload
 from redraft.shard import interceptors, speculation_meter
+from redraft.sharding.transactions.commit.lock_set import LockSet
 from redraft.slots import key_slot
 from support.cross_shard import LAYOUTS, A, B, C, key_in, prepared, run, sharded_fleet, start
 from support.effects import apply, drain, record
@@ -43,6 +46,7 @@ def fleet(request):
     return sharded_fleet(request.param)
 
 
+@pytest.mark.slow(quick_cases=3)
 @either_shard
 @pytest.mark.parametrize("node", [1, 3])
 def test_a_pipeline_sees_the_rule_that_it_has_created_and_its_buckets(fleet, target, node):
@@ -52,6 +56,7 @@ def test_a_pipeline_sees_the_rule_that_it_has_created_and_its_buckets(fleet, tar
     assert sums([*replies[-2], replies[-1]]) == {start_ms: 3 - start_ms // 10 % 2 for start_ms in range(0, 100, 10)}
 
 
+@pytest.mark.slow(quick_cases=3)
 @either_shard
 @pytest.mark.parametrize("in_transaction", [False, True])
 def test_a_write_behind_a_script_follows_the_rule_that_it_has_created(fleet, target, in_transaction):
@@ -69,6 +74,7 @@ def test_a_script_that_declares_only_the_source_reads_its_own_bucket(fleet, targ
     assert sums(run(fleet, f'EVAL "{script}" 1 {A} {target}')) == {0: 5}
 
 
+@pytest.mark.slow(quick_cases=3)
 @either_shard
 @pytest.mark.parametrize(("time_ms", "aborts"), [(2, False), (11, True)])
 def test_closing_a_bucket_breaks_a_watch_on_the_compaction(fleet, target, time_ms, aborts):
@@ -103,6 +109,7 @@ def test_a_bucket_waits_for_a_transaction_that_has_locked_the_compaction():
     assert sums(run(fleet, f"TS.RANGE {NEIGHBOR} - +")[0]) == {0: 6}
 
 
+@pytest.mark.slow(quick_cases=3)
 @either_shard
 @pytest.mark.parametrize("new", [key_in(0, "new"), C])
 def test_renaming_either_end_keeps_the_rule(fleet, target, new):
@@ -138,14 +145,16 @@ def test_a_copy_has_no_rules_and_a_restored_key_keeps_its_own():
     assert sums(client.pipeline("TS.ADD a 11 1", "TS.RANGE b - +")[1]) == {0: 5}
 
 
-@pytest.mark.parametrize("giving", ["SWAPDB 0 1", "RESTORE"])
+@pytest.mark.parametrize("giving", ["SWAPDB 0 1", "RESTORE", "RESTORE with metadata"])
 def test_a_write_follows_the_rule_that_an_unapplied_write_puts_under_its_key(giving):
     world = World()
     client, other = world.connect(), world.connect()
     client.pipeline(*rule("a", "b"), "TS.ADD a 1 5")
     data = client("DUMP a")
-    client("DEL a" if giving == "RESTORE" else giving)
-    words = [b"RESTORE", b"a", b"0", data] if giving == "RESTORE" else giving.encode().split()
+    if giving == "RESTORE with metadata":
+        data = payload.seal(b"\xf3\x00" + data[:-10], 13)
+    client("DEL a" if giving.startswith("RESTORE") else giving)
+    words = [b"RESTORE", b"a", b"0", data] if giving.startswith("RESTORE") else giving.encode().split()
     other.send(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words))
     assert sums(client.pipeline("TS.ADD a 11 1", "TS.RANGE b - +")[1]) == {0: 5}
 
@@ -265,6 +274,16 @@ def test_a_sample_and_its_bucket_are_refused_together(monkeypatch, limit_bytes, 
     assert [len(client(f"TS.RANGE {key} - +")) for key in "ab"] == [added, added - 1]
 
 
+def test_an_overdraft_is_not_renewed_for_each_command(monkeypatch):
+    client = World().connect()
+    client("TS.CREATE a")
+    for number in range(200):
+        client.pipeline(f"TS.CREATE d{number}", f"TS.CREATERULE a d{number} AGGREGATION sum 10")
+    monkeypatch.setattr(speculation_meter, "MAX_EFFECTS_BYTES", 300_000)
+    replies = client.pipeline(*[f"TS.ADD a {number * 10} 1" for number in range(20)])
+    assert 1 < sum(isinstance(reply, int) for reply in replies) < 10
+
+
 def refuse(*_):
     raise CommandError("ERR refused")
 
@@ -318,6 +337,7 @@ def test_undoing_a_write_keeps_those_around_it(monkeypatch, in_transaction):
     assert (client("GET n"), sums(client("TS.RANGE b - + LATEST"))) == (b"5", {0: 3})
 
 
+@pytest.mark.slow(quick_cases=3)
 @pytest.mark.parametrize("is_staged", [False, True])
 @pytest.mark.parametrize(
     "lines",
@@ -350,6 +370,7 @@ def test_only_a_rule_that_counts_refuses_a_deletion_beyond_the_retention(fleet, 
     assert run(fleet, f"DEL {target}", f"TS.DEL {A} 1005 1005") == [1, 1]
 
 
+@pytest.mark.slow(quick_cases=3)
 @pytest.mark.parametrize("word", [word.decode() for word in BY_WORD])
 def test_replacing_the_last_sample_reads_no_bucket_and_gives_the_same_results(monkeypatch, word):
     client, random = World().connect(), Random(word)
@@ -373,3 +394,129 @@ def test_replacing_the_last_sample_includes_those_that_the_rule_has_not_seen(loa
         client("REDRAFT", "LOAD-SERIES", "a", chunks.pack_raw([2], [1.0]))
     client.pipeline("TS.ADD a 3 1", "TS.INCRBY a 1 TIMESTAMP 3", "TS.INCRBY a 1 TIMESTAMP 3")
     assert sums([client("TS.GET b LATEST")]) == {0: 5}
+
+
+@pytest.mark.parametrize("word", [word.decode() for word in BY_WORD])
+def test_deferring_samples_changes_no_result(monkeypatch, word):
+    random = Random(word)
+    lines = ["TS.CREATE a RETENTION 900 CHUNK_SIZE 48 DUPLICATE_POLICY LAST", "TS.CREATE b", "TS.CREATE c"]
+    lines.append(f"TS.CREATERULE a b AGGREGATION {word} 200 7")
+    for time_ms in range(10, 1200):
+        lines.append(f"TS.ADD a {time_ms} {'nan' if random.random() < 0.1 else random.uniform(-9, 9)}")
+        if random.random() < 0.05:
+            lines += random.choice([
+                [f"TS.ADD a {time_ms} 1"], [f"TS.ADD a {time_ms - 9} 1"], [f"TS.DEL a {time_ms - 2} {time_ms}"],
+                ["RENAME a d", "RENAME d a"], ["RENAME b d", "RENAME d b"], ["COPY a d", "DUMP d", "DEL d"],
+                ["TS.CREATERULE a c AGGREGATION sum 50"], ["TS.DELETERULE a c"], ["DUMP a"], ["TS.GET b LATEST"],
+            ])  # fmt: skip
+    lines += "DUMP a", "DUMP b", "DUMP c"
+    deferred = World().connect().pipeline(*lines)
+    monkeypatch.setattr(compaction, "stays_in_open_buckets", lambda *_: False)
+    assert repr(World().connect().pipeline(*lines)) == repr(deferred)
+
+
+LINKED_READS = ["TS.GET @ LATEST", "TS.RANGE @ - + LATEST", "TS.REVRANGE @ - + LATEST", "TS.INFO @"]
+
+
+@pytest.mark.parametrize("read", LINKED_READS)
+@pytest.mark.parametrize("form", ["%", "MULTI; %; EXEC", "script"])
+@pytest.mark.parametrize(("key", "used"), [(C, [C]), (B, [A, B])], ids=["without rules", "compaction"])
+def test_a_read_that_follows_links_locks_only_the_keys_that_it_uses(fleet, monkeypatch, read, form, key, used):
+    setup = *rule(A, B), f"TS.MADD {A} 1 5 {A} 11 7", f"TS.ADD {C} 1 1"
+    run(fleet, *setup)
+    line = read.replace("@", key)
+    script = f'EVAL "return redis.call(unpack(ARGV))" 1 {key} {line}'
+    lines = [script] if form == "script" else form.replace("%", line).split("; ")
+    locked = set()
+    request = LockSet._request
+
+    def record_request(self, shard, keys, **options):
+        locked.update((shard, name) for name in keys.names() - {SCRIPTS})
+        request(self, shard, keys, **options)
+
+    monkeypatch.setattr(LockSet, "_request", record_request)
+    reply = run(fleet, *lines)[-1]
+    assert locked == {([A, B, C].index(name), (0, name.encode())) for name in used}
+    one_shard = World()
+    client = one_shard.connect()
+    client.pipeline(*setup)
+    client.send("".join(f"{line}\r\n" for line in lines).encode())
+    one_shard.settle()
+    assert reply == client.replies()[-1]
+
+
+@either_shard
+@pytest.mark.parametrize("read", LINKED_READS)
+def test_a_read_that_follows_links_waits_only_for_transactions_on_its_keys(target, read):
+    fleet = sharded_fleet()
+    run(fleet, *rule(A, target), f"TS.ADD {A} 1 5")
+    line = read.replace("@", target)
+    before = run(fleet, line)
+    with prepared(fleet, f"MSET {{{A}}}other 1 {{{B}}}other 1 {C} 1"):
+        assert run(fleet, line) == before
+    with prepared(fleet, "MULTI", f"TS.ADD {A} 2 1", f"SET {C} 1", "EXEC"):
+        reader = start(fleet, line)
+        fleet.settle()
+        assert reader.replies() == []
+    assert reader.replies() == run(fleet, line)
+
+
+@either_shard
+def test_a_sample_in_the_open_bucket_is_never_executed_speculatively(fleet, monkeypatch, target):
+    run(fleet, *rule(A, target), f"TS.MADD {A} 1 1 {A} 12 1")
+    with monkeypatch.context() as patch:
+        patch.delattr("redraft.shard.speculation.Speculator.speculate")
+        patch.delattr("redraft.shard.trial.Trial.call")
+        assert run(fleet, f"TS.ADD {A} 13 1", f"TS.ADD {A} 19 1", f"TS.ADD {A} 10 1") == [13, 19, 10]
+        assert run(fleet, f"TS.ADD {A} 14 1", f"TS.ADD {C} 1 1") == [14, 1]
+    assert sums(run(fleet, f"TS.ADD {A} 20 1", f"TS.RANGE {target} - +")[1]) == {0: 1, 10: 5}
+
+
+@either_shard
+@pytest.mark.parametrize("ticks", range(12))
+@pytest.mark.parametrize(
+    "earlier",
+    [
+        f"TS.ADD {A} 21 1",
+        f"TS.INCRBY {A} 1 TIMESTAMP 21",
+        f"TS.DEL {A} 11 11",
+        f"MULTI; TS.ADD {A} 21 1; SET {C} 1; EXEC",
+        f'EVAL "return redis.call([[TS.ADD]],KEYS[1],21,1)" 1 {A}',
+        f"REDRAFT LOAD-SERIES {A} 1234567812345678",
+    ],
+)
+def test_a_sample_follows_the_rule_if_an_unapplied_write_opens_another_bucket(target, earlier, ticks):
+    fleet = sharded_fleet()
+    run(fleet, *rule(A, target), f"TS.MADD {A} 1 1 {A} 11 1")
+    start(fleet, *earlier.split("; "))
+    for _ in range(ticks):
+        fleet.tick_all()
+    assert run(fleet, f"TS.ADD {A} 12 5") == [12]
+    buckets = run(fleet, f"TS.RANGE {target} 10 10 LATEST", f"TS.RANGE {A} 10 19 AGGREGATION sum 10")
+    assert buckets[0] == buckets[1]
+
+
+@either_shard
+@pytest.mark.parametrize("seed", range(3))
+def test_concurrent_pipelines_keep_a_compaction_equal_to_its_aggregation(fleet, target, seed):
+    random = Random(seed)
+    run(fleet, *rule(A, target), f"TS.ALTER {A} DUPLICATE_POLICY SUM")
+    clients = [random.choice([*fleet.worlds.values()]).connect() for _ in range(4)]
+    sent = 0
+    for time_ms in range(5, 80):
+        times = [time_ms - random.choice([0, 0, 0, 5]) for _ in range(random.randint(1, 4))]
+        random.choice(clients).ask(*[f"TS.ADD {random.choice([A, A, A, C])} {at} 1 ON_DUPLICATE SUM" for at in times])
+        sent += len(times)
+        for _ in range(random.choice([0, 1, 2, 8])):
+            fleet.tick_all()
+    fleet.pass_time(500)
+    assert [type(reply) for client in clients for reply in client.replies()] == [int] * sent
+    compacted, aggregated = run(fleet, f"TS.RANGE {target} - + LATEST", f"TS.RANGE {A} - + AGGREGATION sum 10")
+    assert compacted == aggregated
+
+
+def test_a_bucket_that_closes_beyond_the_retention_of_its_compaction_is_discarded():
+    client = World().connect()
+    client.pipeline(*rule("a", "b"), "TS.ALTER b RETENTION 40", "TS.ADD b 50 7")
+    assert client.pipeline("TS.ADD a 1 1", "TS.ADD a 11 2", "TS.ADD a 21 3") == [1, 11, 21]
+    assert sums(client.pipeline("TS.ALTER b RETENTION 0", "TS.RANGE b - +")[1]) == {10: 2, 50: 7}

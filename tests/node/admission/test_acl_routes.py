@@ -172,6 +172,6 @@ def test_calls_are_denied_while_a_script_is_busy() -> None:
 def test_all_of_redrafts_own_commands_but_once_are_dangerous() -> None:
     (container,) = (each for each in TABLE if each.name == "redraft")
     subcommands = container.subcommands.values()
-    assert [each.name for each in subcommands if not {"admin", "dangerous"} <= {*each.acl_categories()}] == [
-        "redraft|once"
-    ]
+    assert [each.name for each in subcommands if "dangerous" not in each.acl_categories()] == ["redraft|once"]
+    without_admin = [each.name for each in subcommands if "admin" not in each.acl_categories()]
+    assert without_admin == ["redraft|load-series", "redraft|once"]  # an import needs the first, as it needs RESTORE

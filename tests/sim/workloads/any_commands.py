@@ -114,6 +114,7 @@ REDIS_8_FAMILIES = (
     _timed_streams, _timed_strings, _newer_node_commands,
     probabilistic_commands.command,
     timeseries_commands.command, timeseries_commands.with_current_time,
+    timeseries_commands.with_long_buckets,
     weighted(6, vector_set_commands.command, vector_set_commands.own_command),
 )  # fmt: skip
 """The commands and options of feature level 22 and later."""

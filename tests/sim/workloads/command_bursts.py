@@ -8,7 +8,7 @@ from __future__ import annotations
 from itertools import count
 from typing import TYPE_CHECKING
 
-from oracle import newer_stream_commands
+from oracle import newer_stream_commands, timeseries_commands
 from sim.workloads.any_commands import REDIS_8_FAMILIES, any_command
 from sim.workloads.clients import CALL
 from sim.workloads.continuous_workload import ContinuousWorkload
@@ -35,6 +35,8 @@ class CommandBursts(ContinuousWorkload):
         family = random.choice(REDIS_8_FAMILIES)
         if family is newer_stream_commands.command and next(self._stream_bursts) % STREAM_SETUP_INTERVAL == 0:
             yield [("DEL", *newer_stream_commands.STREAMS), *newer_stream_commands.SETUP]
+        if family is timeseries_commands.with_long_buckets:
+            yield [*timeseries_commands.LONG_BUCKETS_SETUP]
         commands: list[Command] = [any_command(random, [family]) for _ in range(random.randint(1, 8))]
         scripts: list[Command] = [("EVAL", CALL, 0, *each) for each in commands]
         yield random.choice((commands, commands, in_multi(commands), scripts))

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from redraft.commands import errors
-from redraft.commands.command import Basis, Growth, Handler, PageGrowth, RefusedWriteError
+from redraft.commands.command import Basis, Growth, Handler, PageGrowth, RefusedWriteError, UnknownGrowthError
 from redraft.commands.context import Context
 from redraft.commands.growth import source_bytes
 from redraft.commands.key_finders import NumkeysFinder
@@ -24,12 +24,14 @@ from redraft.values.btree.paged import Paged
 from redraft.values.composite import Composite
 
 V = TypeVar("V", bound=Composite[Any])
-Filter = TypeVar("Filter", BloomFilter, CuckooFilter)
+T = TypeVar("T")
+AnyFilter = BloomFilter | CuckooFilter
 
 NOT_FOUND, EXISTS = "ERR not found", "ERR item exists"
 """The errors of the filters' commands."""
-MAX_UNSEEN_ITEMS = 100
-"""This many items allocate a few megabytes at most, in whatever filter they find."""
+UNCHECKED_ITEMS = 16
+"""A call that only adds this many items is admitted like any small write, since an estimate would cost more than the
+call. Each item allocates at most one block for each hash function."""
 
 
 class _MergedKeys(NumkeysFinder):
@@ -100,39 +102,74 @@ def limited(size_bytes: int, error: str) -> int:
 
 def creates(size_of: Callable[[list[bytes]], int], applies: Callable[[list[bytes]], bool] | None = None) -> Growth:
     """The growth of a write that creates a value of a size that follows from its arguments. If `size_of` raises
-    CommandError, the call is logged only if it succeeds. An existing value counts only with its size, because an
-    unapplied write may delete it."""
+    CommandError, the call is logged only if it succeeds."""
+    return Growth(Basis.TARGET, lambda context, argv: _added_bytes(context, argv, _checked(size_of, argv)), applies)
+
+
+def creates_filter(
+    planned: Callable[[list[bytes]], AnyFilter], applies: Callable[[list[bytes]], bool] | None = None
+) -> Growth:
+    """Like `creates`. `planned` returns the filter that a call creates, without its blocks."""
+    return Growth(Basis.TARGET, lambda context, argv: _created_bytes(context, argv, _checked(planned, argv)), applies)
+
+
+def inserts_items(cls: type[AnyFilter], planned: Callable[[list[bytes]], AnyFilter | None]) -> Growth:
+    """The growth of a write that adds items to a filter. `planned` returns the filter that a call may create, without
+    its blocks."""
 
     def estimate(context: Context, argv: list[bytes]) -> int:
-        try:
-            size_bytes = size_of(argv)
-        except CommandError as error:
-            raise RefusedWriteError(error.text) from None
-        return max(0, size_bytes - source_bytes(context, argv[1]))
+        new, items = _checked(planned, argv), argv[2:]
+        if isinstance(found := context.get(argv[1]), cls):
+            size_bytes = _allocated_bytes(context, found, items)
+            if new is None or context.writes:
+                return size_bytes
+            # An unapplied write may delete the filter. Later estimates already allow for growth if it is steep too.
+            if found.grows_steeply:
+                new_bytes = _added_bytes(context, argv, new.size_bytes)
+            else:
+                new_bytes = _created_bytes(context, argv, new)
+            return max(size_bytes, new_bytes + new.growth_bytes(items, is_exact=True))
+        return 0 if new is None else _created_bytes(context, argv, new) + new.growth_bytes(items, is_exact=True)
 
-    return Growth(Basis.TARGET, estimate, applies)
+    return Growth(Basis.PARAMETERS, estimate)
 
 
-def adds_items(cls: type[Filter], planned: Callable[[list[bytes]], Filter | None]) -> Growth:
-    """The growth of a write that adds many items to a filter. A call with one item needs no estimate, since it
-    allocates only a few blocks. `planned` returns the filter that a call may create, without its blocks."""
-    creation = creates(lambda argv: 0 if (new := planned(argv)) is None else new.size_bytes)
+def adds_items(cls: type[AnyFilter], default: AnyFilter) -> Growth:
+    """Like `inserts_items`, for a write whose only arguments are items. It may create a small filter like `default`."""
 
     def estimate(context: Context, argv: list[bytes]) -> int:
-        created_bytes, count = creation.estimate(context, argv), len(argv) - 2
-        value: object = context.get(argv[1])
-        if isinstance(value, cls):
-            unallocated_bytes = max(0, value.size_bytes - value.memory_bytes())
-        elif count > MAX_UNSEEN_ITEMS and not context.writes:
-            raise RefusedWriteError("ERR an unapplied write may create the filter")  # only speculation can tell
-        else:
-            value, unallocated_bytes = planned(argv), 0
-        if not isinstance(value, cls):
-            return 0
-        touched_bytes = count * value.blocks_per_item * blocks.BLOCK_BYTES
-        return created_bytes + min(unallocated_bytes + value.growth_bytes(count), touched_bytes)
+        found = context.get(argv[1])
+        return _allocated_bytes(context, found if isinstance(found, cls) else default, argv[2:])
 
-    return Growth(Basis.TARGET, estimate)
+    return Growth(Basis.PARAMETERS, estimate, applies=lambda argv: len(argv) - 2 > UNCHECKED_ITEMS)
+
+
+def _checked(parse: Callable[[list[bytes]], T], argv: list[bytes]) -> T:
+    try:
+        return parse(argv)
+    except CommandError as error:
+        raise RefusedWriteError(error.text) from None
+
+
+def _added_bytes(context: Context, argv: list[bytes], size_bytes: int) -> int:
+    """What a new value adds. An existing one counts only with its size, because an unapplied write may delete it."""
+    return max(0, size_bytes - source_bytes(context, argv[1]))
+
+
+def _created_bytes(context: Context, argv: list[bytes], new: AnyFilter) -> int:
+    size_bytes = _added_bytes(context, argv, new.size_bytes)
+    if new.grows_steeply and not context.writes:
+        raise UnknownGrowthError(size_bytes)
+    return size_bytes
+
+
+def _allocated_bytes(context: Context, value: AnyFilter, items: list[bytes]) -> int:
+    """What some more items may allocate, in the layers that a filter has and in new ones."""
+    size_bytes = value.growth_bytes(items, is_exact=context.writes)
+    if len(value.header.layers) > 1:  # the first layer is allocated whole
+        unallocated_bytes = max(0, value.size_bytes - value.memory_bytes())
+        size_bytes += min(unallocated_bytes, len(items) * value.new_blocks_per_item * blocks.BLOCK_BYTES)
+    return size_bytes
 
 
 def changes_blocks(blocks_per_item: Callable[[Any], int], cls: type[V]) -> PageGrowth:

@@ -96,7 +96,7 @@ def _reserved(argv: list[bytes]) -> _Settings:
     "BF.RESERVE", -4, "denyoom fast", summary="Create a Bloom filter",
     complexity="O(N) where N is the size of the filter.",
     syntax="key error-rate:double capacity:integer [EXPANSION expansion:integer] [NONSCALING]",
-    growth=access.creates(lambda argv: _reserved(argv).first_layer().size_bytes),
+    growth=access.creates_filter(lambda argv: _reserved(argv).planned()),
 )  # fmt: skip
 def reserve(context: Context, argv: list[bytes]) -> Reply:
     settings = _reserved(argv)
@@ -155,8 +155,7 @@ def add(context: Context, argv: list[bytes]) -> Reply:
 
 @_group.write(
     "BF.MADD", -3, summary="Add items to a Bloom filter", complexity=_PER_ITEM, syntax="key item...",
-    effect=_record_added, growth=access.adds_items(BloomFilter, lambda _: _Settings().planned()),
-    page_growth=_SETS_BITS,
+    effect=_record_added, growth=access.adds_items(BloomFilter, _Settings().planned()), page_growth=_SETS_BITS,
 )  # fmt: skip
 def add_many(context: Context, argv: list[bytes]) -> Reply:
     return _add_all(context, argv[1], _found_or_created(context, argv[1]), argv[2:])
@@ -198,7 +197,7 @@ def _inserted_plan(argv: list[bytes]) -> BloomFilter | None:
 @_group.write(
     "BF.INSERT", -4, summary="Add items to a Bloom filter, which is created with the given settings if it is missing",
     complexity=_PER_ITEM, effect=_record_added, page_growth=_SETS_BITS,
-    growth=access.adds_items(BloomFilter, _inserted_plan),
+    growth=access.inserts_items(BloomFilter, _inserted_plan),
     syntax="key [CAPACITY capacity:integer] [ERROR error:double] [EXPANSION expansion:integer] [NOCREATE] [NONSCALING] "
     "ITEMS item...",
 )  # fmt: skip
@@ -282,24 +281,31 @@ def scan_dump(context: Context, argv: list[bytes]) -> Reply:
     return BloomContent(bloom).maybe_chunk(parse.integer(argv[2], "Second argument must be numeric")) or (0, b"")
 
 
-def _described(chunk: bytes) -> tuple[Header, list[tuple[Layer, int]], int]:
-    """What `read_header_chunk` returns, and the size of the filter."""
+def _described(chunk: bytes) -> tuple[Header, list[tuple[Layer, int]]]:
+    """What `read_header_chunk` returns. Raises CommandError if the filter is invalid or too large."""
     try:
         header, layers = read_header_chunk(chunk)
     except PayloadError:
         raise CommandError(_BAD_DATA) from None
-    return header, layers, access.limited(sum([layer.size_bytes for layer, _ in layers]), _CANNOT_CREATE)
+    access.limited(sum([layer.size_bytes for layer, _ in layers]), _CANNOT_CREATE)
+    return header, layers
+
+
+def _loaded_plan(argv: list[bytes]) -> BloomFilter:
+    header, layers = _described(argv[3])
+    header.layers = tuple(layer for layer, _ in layers)
+    return BloomFilter(header)
 
 
 @_group.write(
     "BF.LOADCHUNK", 4, summary="Restore a chunk from BF.SCANDUMP", syntax="key iterator:integer data",
     complexity="O(N) where N is the size of the chunk, or for the first that of the filter.",
-    growth=access.creates(lambda argv: _described(argv[3])[2], lambda argv: argv[2] == b"%d" % HEADER_CURSOR),
+    growth=access.creates_filter(_loaded_plan, lambda argv: argv[2] == b"%d" % HEADER_CURSOR),
 )  # fmt: skip
 def load_chunk(context: Context, argv: list[bytes]) -> Reply:
     key, cursor, data = argv[1], parse.integer(argv[2], "ERR Second argument must be numeric"), argv[3]
     if cursor == HEADER_CURSOR and not context.exists(key):
-        header, layers, _ = _described(data)
+        header, layers = _described(data)
         bloom = store(context, key, BloomFilter(header))
         for layer, count in layers:
             bloom.append_layer(layer, blocks.append_zeros(bloom.sequences[0], layer.size_bytes))

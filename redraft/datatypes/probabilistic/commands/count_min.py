@@ -9,6 +9,7 @@ from collections.abc import Callable
 from redraft.commands import parse
 from redraft.commands.command import Basis, Growth, Reply
 from redraft.commands.context import Context
+from redraft.commands.effect_buffer import MODULES, TRANSLATION
 from redraft.commands.effect_rules import Effect
 from redraft.commands.growth import source_bytes
 from redraft.common import portable_math
@@ -102,9 +103,15 @@ def _amount(word: bytes) -> int:
     return amount
 
 
+def _record_counted(context: Context, argv: list[bytes], reply: Reply) -> None:
+    """A call that overflows changes the sketch too. It is converted for a Redis replica, which may stop at an error."""
+    has_overflowed = any(isinstance(count, CommandError) for count in reply)
+    context.add_effect(b"CMS.INCRBY", *argv[1:], needs=MODULES | TRANSLATION if has_overflowed else MODULES)
+
+
 @_group.write(
     "CMS.INCRBY", -4, summary="Count items in a count-min sketch", complexity=_PER_ITEM,
-    syntax="key {item increment}...",
+    syntax="key {item increment}...", effect=_record_counted,
     page_growth=access.changes_blocks(lambda sketch: sketch.header.depth, CountMinSketch),
 )  # fmt: skip
 def increment(context: Context, argv: list[bytes]) -> Reply:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from redraft.commands import parse
 from redraft.commands.command import PageGrowth, Reply
 from redraft.commands.context import Context
@@ -39,13 +41,18 @@ class _Plan(NamedTuple):
     header: Header
     bucket_counts: list[int]
 
-    def size_bytes(self) -> int:
-        """Raises CommandError if it is too large."""
-        return access.limited(sum(self.bucket_counts) * self.header.bucket_size, "Couldn't create Cuckoo Filter")
+    def _check_size(self) -> None:
+        access.limited(sum(self.bucket_counts) * self.header.bucket_size, "Couldn't create Cuckoo Filter")
+
+    def planned(self) -> CuckooFilter:
+        """The filter without its blocks. Raises CommandError if it is too large."""
+        self._check_size()
+        layers = tuple(Layer(bucket_count, address=0) for bucket_count in self.bucket_counts)
+        return CuckooFilter(replace(self.header, layers=layers))
 
     def create(self) -> CuckooFilter:
         """Raises CommandError if it is too large."""
-        self.size_bytes()
+        self._check_size()
         cuckoo = CuckooFilter(self.header)
         for bucket_count in self.bucket_counts:
             cuckoo.append_layer(bucket_count)
@@ -84,7 +91,7 @@ def _reserved(argv: list[bytes]) -> _Plan:
 @_group.write(
     "CF.RESERVE", -3, "denyoom fast", summary="Create a cuckoo filter",
     complexity="O(N) where N is the size of the filter.",
-    growth=access.creates(lambda argv: _reserved(argv).size_bytes()),
+    growth=access.creates_filter(lambda argv: _reserved(argv).planned()),
     syntax="key capacity:integer [BUCKETSIZE bucketsize:integer] [MAXITERATIONS maxiterations:integer] "
     "[EXPANSION expansion:integer]",
 )  # fmt: skip
@@ -160,16 +167,13 @@ def _inserted(argv: list[bytes]) -> tuple[_Plan | None, list[bytes]]:
 
 def _inserted_plan(argv: list[bytes]) -> CuckooFilter | None:
     """The filter that a call of CF.INSERT may create, without its blocks."""
-    if (plan := _inserted(argv)[0]) is None:
-        return None
-    plan.size_bytes()
-    plan.header.layers = (Layer(plan.bucket_counts[0], address=0),)
-    return CuckooFilter(plan.header)
+    plan, _ = _inserted(argv)
+    return None if plan is None else plan.planned()
 
 
 _INSERTS = {
     "syntax": "key [CAPACITY capacity:integer] [NOCREATE] ITEMS item...", "complexity": _PER_ADDITION,
-    "growth": access.adds_items(CuckooFilter, _inserted_plan), "page_growth": _MOVES_FINGERPRINTS,
+    "growth": access.inserts_items(CuckooFilter, _inserted_plan), "page_growth": _MOVES_FINGERPRINTS,
 }  # fmt: skip
 
 
@@ -306,7 +310,9 @@ def _described(chunk: bytes) -> _Plan:
 @_group.write(
     "CF.LOADCHUNK", 4, summary="Restore a chunk from CF.SCANDUMP", syntax="key iterator:integer data",
     complexity="O(N) where N is the size of the chunk, or for the first that of the filter.",
-    growth=access.creates(lambda argv: _described(argv[3]).size_bytes(), lambda argv: argv[2] == b"%d" % HEADER_CURSOR),
+    growth=access.creates_filter(
+        lambda argv: _described(argv[3]).planned(), lambda argv: argv[2] == b"%d" % HEADER_CURSOR
+    ),
 )  # fmt: skip
 def load_chunk(context: Context, argv: list[bytes]) -> Reply:
     key, cursor, data = argv[1], parse.integer(argv[2], _INVALID_POSITION), argv[3]

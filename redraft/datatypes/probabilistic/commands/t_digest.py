@@ -183,15 +183,15 @@ def _quantile(word: bytes) -> float:
 
 
 @_group.read(
-    "TDIGEST.QUANTILE", -3, summary="Estimate the values at quantiles of a t-digest", complexity=_OF_COMPRESSION,
-    syntax="key quantile:double...",
+    "TDIGEST.QUANTILE", -3, "fast", summary="Estimate the values at quantiles of a t-digest",
+    complexity=_OF_COMPRESSION, syntax="key quantile:double...",
 )  # fmt: skip
 def quantiles(context: Context, argv: list[bytes]) -> Reply:
     return _answers(context, argv, _quantile, Distribution.quantile)
 
 
 @_group.read(
-    "TDIGEST.CDF", -3, summary="Estimate the fraction of a t-digest's observations below each value",
+    "TDIGEST.CDF", -3, "fast", summary="Estimate the fraction of a t-digest's observations below each value",
     complexity=_OF_COMPRESSION, syntax="key value:double...",
 )  # fmt: skip
 def fractions(context: Context, argv: list[bytes]) -> Reply:
@@ -216,7 +216,7 @@ def _reverse_rank_of(distribution: Distribution, value: float) -> int:
 
 
 @_group.read(
-    "TDIGEST.RANK", -3, summary="Estimate the number of a t-digest's observations below each value",
+    "TDIGEST.RANK", -3, "fast", summary="Estimate the number of a t-digest's observations below each value",
     complexity=_OF_COMPRESSION, syntax="key value:double...",
 )  # fmt: skip
 def ranks(context: Context, argv: list[bytes]) -> Reply:
@@ -224,7 +224,7 @@ def ranks(context: Context, argv: list[bytes]) -> Reply:
 
 
 @_group.read(
-    "TDIGEST.REVRANK", -3, summary="Estimate the number of a t-digest's observations above each value",
+    "TDIGEST.REVRANK", -3, "fast", summary="Estimate the number of a t-digest's observations above each value",
     complexity=_OF_COMPRESSION, syntax="key value:double...",
 )  # fmt: skip
 def reverse_ranks(context: Context, argv: list[bytes]) -> Reply:
@@ -250,7 +250,7 @@ def _value_at_reverse(distribution: Distribution, rank: int) -> float:
 
 
 @_group.read(
-    "TDIGEST.BYRANK", -3, summary="Estimate the values at ranks of a t-digest", complexity=_OF_COMPRESSION,
+    "TDIGEST.BYRANK", -3, "fast", summary="Estimate the values at ranks of a t-digest", complexity=_OF_COMPRESSION,
     syntax="key rank:integer...",
 )  # fmt: skip
 def values_by_rank(context: Context, argv: list[bytes]) -> Reply:
@@ -258,7 +258,7 @@ def values_by_rank(context: Context, argv: list[bytes]) -> Reply:
 
 
 @_group.read(
-    "TDIGEST.BYREVRANK", -3, summary="Estimate the values at ranks of a t-digest, counted from the greatest",
+    "TDIGEST.BYREVRANK", -3, "fast", summary="Estimate the values at ranks of a t-digest, counted from the greatest",
     complexity=_OF_COMPRESSION, syntax="key reverse-rank:integer...",
 )  # fmt: skip
 def values_by_reverse_rank(context: Context, argv: list[bytes]) -> Reply:

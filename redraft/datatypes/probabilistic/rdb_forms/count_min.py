@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from redraft.datatypes.probabilistic import blocks
 from redraft.datatypes.probabilistic.count_min import MAX_DEPTH, CountMinSketch, Header
 from redraft.datatypes.probabilistic.rdb_forms.content import ValueContent, require
 from redraft.rdb.module_items import ItemReader, string, unsigned
+
+_INCREMENTS = b"for at = 1, #ARGV, 2 do redis.call('CMS.INCRBY', KEYS[1], ARGV[at], ARGV[at + 1]) end"
+
+
+def with_silent_increments(calls: list[list[bytes]], _on_inexact: Callable[[str], None]) -> list[list[bytes]]:
+    """Convert CMS.INCRBY to a script that discards the replies, so that an overflow is no error at a Redis replica."""
+    return [[b"EVAL", _INCREMENTS, b"1", *argv[1:]] if argv[0] == b"CMS.INCRBY" else argv for argv in calls]
 
 
 class CountMinContent(ValueContent):

@@ -20,6 +20,7 @@ from redraft.datatypes.timeseries.commands.replies import Entry
 from redraft.datatypes.timeseries.commands.shard_reads import Answer, Request
 from redraft.datatypes.timeseries.labels import parse_filter
 from redraft.datatypes.timeseries.range_query import RangeQuery
+from redraft.datatypes.timeseries.rules import Aggregator
 from redraft.datatypes.timeseries.series import Labels
 from redraft.errors import CommandError
 from redraft.resp.reply import ByProtocol, Map, PairMap, SetReply
@@ -29,6 +30,7 @@ NOT_PERMITTED = (
 )
 _REPORTED = "[WITHLABELS|SELECTED_LABELS label...] "
 _FILTER = "FILTER expression..."
+_BY_POSITION = frozenset({Aggregator.FIRST, Aggregator.LAST})
 
 Follow = Callable[[LinkedReads, list[bytes]], Reply]
 
@@ -104,7 +106,7 @@ def read_ranges(calls: LinkedReads, argv: list[bytes]) -> Reply:
     selection = arguments.ranges_query(options, query)
     request = Request(selection.matchers, needs_heads=True)
     latest = shard_reads.latest_samples(calls, _readable(calls, request).heads) if selection.is_latest else {}
-    answer = _readable(calls, replace(request, query=query, latest=latest))
+    answer = _readable(calls, replace(request, query=_series_query(query, selection), latest=latest))
 
     def steps(protocol: int) -> Steps:
         entries_of = _series_entries if selection.group_by is None else _group_entries
@@ -114,6 +116,14 @@ def read_ranges(calls: LinkedReads, argv: list[bytes]) -> Reply:
         return (yield from replies.ranges_reply(entries, protocol))
 
     return calls.finish(steps)
+
+
+def _series_query(query: RangeQuery, selection: LabelQuery) -> RangeQuery:
+    """The query for each series. As in Redis, `first` and `last` follow the timestamps if the series are grouped."""
+    aggregators = () if query.buckets is None else query.buckets.aggregators
+    if selection.group_by is not None and query.is_reversed and not _BY_POSITION.isdisjoint(aggregators):
+        return replace(query, is_reversed=False, count=None)
+    return query
 
 
 def _series_entries(answer: Answer, query: RangeQuery, selection: LabelQuery) -> Steps:
@@ -133,6 +143,8 @@ def _group_entries(answer: Answer, query: RangeQuery, selection: LabelQuery) -> 
     assert selection.group_by is not None
     label, reducer = selection.group_by
     results = yield from answer.results()
+    if _series_query(query, selection).is_reversed != query.is_reversed:
+        results = {key: ranges.reversed_result(result) for key, result in results.items()}
     groups: dict[bytes, list[bytes]] = {}
     for key in answer.keys:
         if (value := next((value for name, value in answer.heads[key].labels if name == label), None)) is not None:

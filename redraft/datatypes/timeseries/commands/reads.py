@@ -1,7 +1,8 @@
 """The reads of one series.
 
 TS.INFO and the option LATEST also read the other ends of its rules. Their handlers do that where one shard has all
-keys. Otherwise the call goes to a coordinator, which runs the command's `follow`.
+keys. Otherwise the call goes to a coordinator, which runs the command's `follow` and locks only the keys that
+it reads.
 """
 
 from __future__ import annotations

@@ -18,6 +18,7 @@ from redraft.commands.effect_rules import Effect
 from redraft.commands.errors import wrong_arity
 from redraft.commands.growth import LINKS
 from redraft.commands.links import NEEDS_LINKS, LinkedCalls, Links, needs_links
+from redraft.common.integers import parse_int64
 from redraft.datatypes.timeseries import compaction, linking
 from redraft.datatypes.timeseries.chunks import RAW, Sample, canonical
 from redraft.datatypes.timeseries.commands import arguments
@@ -73,13 +74,16 @@ def _store(
                 raise failure("Timestamp is older than retention")
             if (old := series.maybe_value(time_ms)) is not None:
                 value = _resolved(policy, old, value)
+    if is_append and (not header.rules or compaction.stays_in_open_buckets(header, time_ms)):
+        context.db.begin_change(key, series)
+        series.append(raw := RAW.pack(time_ms, value))
+        if header.rules:
+            compaction.defer(header, raw)
+        return None
     if header.rules and changes is None and compaction.changes_destinations(header, time_ms):
         raise CommandError(NEEDS_LINKS)
     context.db.begin_change(key, series)
-    if is_append:
-        series.append(RAW.pack(time_ms, value))
-    else:
-        series.put(time_ms, value)
+    series.put(time_ms, value)
     if header.rules:
         if is_append:
             found = compaction.on_appended(header, sample, is_first=last is None)
@@ -184,6 +188,12 @@ def _has_rules(value: object) -> bool:
     return isinstance(value, Series) and bool(value.header.rules)
 
 
+def _is_in_open_buckets(series: Series, argv: list[bytes]) -> bool:
+    """The `is_contained` of TS.ADD. The time for which `*` stands is not known yet."""
+    time_ms = parse_int64(argv[2])
+    return time_ms is not None and compaction.is_in_open_buckets(series.header, time_ms)
+
+
 def _check_triples(argv: list[bytes]) -> None:
     if len(argv) % 3 != 1:
         raise wrong_arity("ts.madd")
@@ -215,6 +225,7 @@ _sample_command = partial(
 @_sample_command(
     "TS.ADD", -4, "write denyoom", summary="Add a sample to a time series", access="RW insert", events="d ts.add",
     syntax=f"key timestamp:integer value:double {SETTINGS} [ON_DUPLICATE override={POLICIES}] {LABELS}",
+    links=Links(follow=linking.write_samples, keys=slice(1, 2), concerns=_has_rules, is_contained=_is_in_open_buckets),
 )  # fmt: skip
 def add(context: Context, argv: list[bytes]) -> Reply:
     return _add(context, argv, None)

@@ -1,4 +1,6 @@
-"""How a read that needs several shards asks them, and how a shard answers. The coordinator has locked all of them.
+"""How a read that needs several shards asks them, and how a shard answers.
+
+The coordinator has locked all shards for a request with a filter, and otherwise the request's key.
 
 A replica at the coordinator's node returns its ranges unfinished, on snapshots, so that they are computed in time
 slices. Any other replica computes its ranges at once, and sends only their results.

@@ -10,13 +10,13 @@ from operator import lt
 import msgspec
 from msgspec.structs import replace
 
-import redraft.commands.internal  # noqa: F401 - declares the container
 from redraft.commands.command import Basis, Growth, RefusedWriteError, Reply
 from redraft.commands.context import Context
 from redraft.commands.effect_buffer import MODULES, TRANSLATION
 from redraft.commands.effect_rules import Effect
 from redraft.commands.errors import SYNTAX
 from redraft.commands.growth import LINKS
+from redraft.commands.internal import add_usage
 from redraft.commands.links import Links
 from redraft.datatypes.timeseries import chunks, linking
 from redraft.datatypes.timeseries.chunks import RAW, Samples, canonical
@@ -31,7 +31,8 @@ from redraft.errors import CommandError
 INVALID_SAMPLES = "ERR the samples must have 16 bytes each, and ascending timestamps from 0 on"
 
 _COMPACTIONS = (linking.CLOSE, linking.UPDATE, linking.ERASE)
-_GIVE_LINKS = (linking.ADD_RULE, linking.SET_SOURCE, linking.SET_LINKS)
+_GIVE_LINKS = frozenset({linking.ADD_RULE, linking.SET_SOURCE, linking.SET_LINKS, *WRITES})
+"""The operations that may give a series links, or open another bucket."""
 
 
 def head_of(series: Series) -> Header:
@@ -72,6 +73,7 @@ def execute_step(context: Context, argv: list[bytes]) -> Reply:
         return [linking.fingerprint(argv), 0]
     context.db.begin_change(key, series)
     series.header.key = key
+    series.header.update_rules()
     if event := _OPERATIONS[operation](series, *words):
         context.emit(f"d {event}", key)
     context.add_effect(*argv, needs=MODULES | TRANSLATION)
@@ -85,8 +87,10 @@ def _update(series: Series, _source: bytes, time_ms: bytes, value: bytes) -> Non
     series.put(int(time_ms), canonical(float(value)))
 
 
-def _close(series: Series, *words: bytes) -> str:
-    _update(series, *words)
+def _close(series: Series, source: bytes, time_ms: bytes, value: bytes) -> str | None:
+    if int(time_ms) < series.header.retained_from_ms():
+        return None
+    _update(series, source, time_ms, value)
     return "ts.add:dest"
 
 
@@ -110,7 +114,7 @@ def _add_rule(series: Series, destination: bytes, aggregator: bytes, duration_ms
     return "ts.createrule:src"
 
 
-def _set_source(series: Series, source: bytes | None = None) -> str:
+def _set_source(series: Series, source: bytes | None = None, *_former_keys: bytes) -> str:
     series.header.source = source
     series.header.rules = ()
     return "ts.deleterule:dest" if source is None else "ts.createrule:dest"
@@ -153,11 +157,15 @@ def _estimate_load(context: Context, argv: list[bytes]) -> int:
     return RAW.size * len(_loaded_samples(argv)[0])
 
 
+add_usage(LOAD.decode(), "<key> <samples>")
+
+
 @series_command(
-    f"REDRAFT {LOAD.decode()}", 4, "write denyoom admin", keys=(2, 2, 1), access="RW insert", syntax="key samples",
+    f"REDRAFT {LOAD.decode()}", 4, "write denyoom", keys=(2, 2, 1), access="RW insert", syntax="key samples",
+    acl="timeseries dangerous",
     summary="Append binary samples to a time series, as an import does; its rules do not see them",
     complexity="O(N) where N is the number of samples.", events="d ts.add", effect=Effect.BY_HANDLER,
-    growth=Growth(Basis.TARGET, _estimate_load),
+    growth=Growth(Basis.TARGET, _estimate_load), links=Links(gives_links=lambda _, argv: argv[2:3]),
 )  # fmt: skip
 def load_samples(context: Context, argv: list[bytes]) -> Reply:
     """Samples that do not follow the last one are skipped, so the call may be repeated. Replies with the number of the
@@ -170,6 +178,7 @@ def load_samples(context: Context, argv: list[bytes]) -> Reply:
     if raw := chunks.pack_raw(times[start:], values[start:]):
         context.db.begin_change(key, series)
         series.append(raw)
+        series.header.update_rules()
         series.header.rules = tuple(replace(rule, before_last=None) for rule in series.header.rules)
         context.add_effect(b"REDRAFT", LOAD, key, raw, needs=MODULES | TRANSLATION)
     return len(times) - start

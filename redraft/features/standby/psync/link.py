@@ -41,6 +41,10 @@ T = TypeVar("T")
 decode_position = msgspec.msgpack.Decoder(Position).decode
 
 
+def _require_full_copy(reason: str) -> None:
+    raise CommandError(f"ERR {reason}, so it needs a full copy")
+
+
 class ReplicaStatus(msgspec.Struct, frozen=True, array_like=True):
     """A follower, for reports."""
 
@@ -227,14 +231,15 @@ class Link:
             self.require(needed := requirements_of(batch.needs))
             if batch.needs & Needs.REDIS_JSON.value and self.handshake.valkey_major:
                 raise CommandError("ERR Valkey lacks JSON.MERGE and JSON.NUMPOWBY, so it needs a full copy")
+            if batch.needs & Needs.TRANSLATION.value:
+                features = needed.features | FORMATS[history.rdb_format].features
+                rdb_format = self.handshake.rdb_format(self._node.settings, features)
+                is_short = rdb_format.needs_short_back_lengths and self.handshake.is_server
+                steps = conversion(commands, rdb_format, short_back_lengths=is_short, on_inexact=_require_full_copy)
+                commands = await in_steps(self._node, steps)
         except CommandError:
             self._histories.forget(history)
             raise
-        if batch.needs & Needs.TRANSLATION.value:
-            features = needed.features | FORMATS[history.rdb_format].features
-            rdb_format = self.handshake.rdb_format(self._node.settings, features)
-            is_short = rdb_format.needs_short_back_lengths and self.handshake.is_server
-            commands = await in_steps(self._node, conversion(commands, rdb_format, short_back_lengths=is_short))
         return batch, commands and b"".join((MULTI, commands, EXEC))
 
     async def _keep_alive(self, history: History, position: Position) -> None:

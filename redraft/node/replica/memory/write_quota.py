@@ -20,6 +20,7 @@ from collections.abc import Iterable
 from redraft.commands import errors
 from redraft.commands.command import UNCHECKED_PAGED_BYTES, Basis, Command, Kind, RefusedWriteError
 from redraft.commands.context import Context
+from redraft.commands.growth import LINKS
 from redraft.commands.lock_keys import keys_of
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
@@ -35,6 +36,8 @@ MIN_OVERSHOOT_BYTES = 64 << 20
 """As in Redis, a command, transaction or script that has begun may exceed `maxmemory`: here by `maxmemory` again, or by
 this much if that is more."""
 NO_MEMORY = "OOM the write does not fit in this node's memory: write less data at a time, or free some"
+
+_NEED_THEIR_VALUES = Basis.SOURCES, Basis.PARAMETERS
 
 Call = tuple[Command, list[bytes], int]
 """A write, its arguments and its database."""
@@ -85,7 +88,7 @@ class WriteQuota:
         for command, argv, database in calls:
             growth = command.growth
             if command.links is not None and command.kind is Kind.DATA_WRITE:
-                follows_links |= self.link_check.admit(command.links, argv, database, batch, has_script=has_script)
+                follows_links |= self.link_check.admit(command.links, [argv], database, batch, has_script=has_script)
             has_script = has_script or command.is_speculative
             if growth is not None and growth.paged is not None:
                 is_known = is_known and (not redirects or growth.is_bounded(argv))
@@ -102,7 +105,7 @@ class WriteQuota:
                 is_relocating = True
             elif growth is None or (growth.applies is not None and not growth.applies(argv)):
                 inflow += sum(map(len, argv)) * MAX_GROWTH
-            elif growth.basis is Basis.KEYSPACE or (growth.basis is Basis.SOURCES and relocates):
+            elif growth.basis is Basis.KEYSPACE or (relocates and growth.basis in _NEED_THEIR_VALUES):
                 is_known = False
             else:
                 try:
@@ -110,9 +113,11 @@ class WriteQuota:
                     if relocates:  # the target may be gone by then
                         self._empty = self._empty or Context(Keyspace(), writes=False)
                         own = max(own, growth.stored_bytes(self._empty, argv))
-                except RefusedWriteError:
-                    own = 0
+                except RefusedWriteError as error:
+                    own = error.size_bytes
                     is_known = False
+                    relocates = True
+                    is_relocating = True
                 size += own + inflow + added if growth.basis is Basis.SOURCES else own
                 added += own
         fits = not size or batch.reserved_bytes + size <= UNCHECKED_BYTES or self._fits(size)
@@ -132,6 +137,13 @@ class WriteQuota:
             return Verdict.LOG
         batch.expected_bytes += size
         return Verdict.FOLLOW if follows_links else Verdict.TRY
+
+    def admit_run(self, command: Command, argvs: list[list[bytes]], database: int) -> Verdict:
+        """Like `admit`, for calls of one command that may wait."""
+        if command.growth is LINKS and command.links is not None:
+            follows_links = self.link_check.admit(command.links, argvs, database, self._shard.batch)
+            return Verdict.FOLLOW if follows_links else Verdict.LOG
+        return self.admit([(command, argv, database) for argv in argvs], may_wait=True)
 
     def admit_blocking(self, command: Command, argv: list[bytes], database: int) -> CommandError | None:
         """Admit a write that may block, or return its refusal. Such a write cannot be executed speculatively."""
