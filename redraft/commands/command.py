@@ -143,6 +143,9 @@ class Basis(enum.Enum):
     """At most the key that it extends."""
     PARAMETERS = enum.auto()
     """The parameters of the value that it adds to, such as the rate at which a filter grows."""
+    RARE = enum.auto()
+    """Like `PARAMETERS`, but few values make the write allocate much. It is speculated only if its estimate is large,
+    or if its value is unknown and `Growth.max_bytes` does not fit."""
     SOURCES = enum.auto()
     """The keys that it copies from."""
     KEYSPACE = enum.auto()
@@ -153,7 +156,7 @@ class Basis(enum.Enum):
     """None. The write has a growth only so that the leader checks it for links (`commands.links`)."""
 
 
-ALLOCATES_NOTHING = (Basis.RELOCATION, Basis.LINKS)
+ALLOCATES_LITTLE = (Basis.RELOCATION, Basis.LINKS, Basis.RARE)
 UNCHECKED_PAGED_BYTES = 8 << 20
 """A write may always hold this much of paged values, since a full node must accept the removals that free memory."""
 
@@ -171,7 +174,7 @@ class RefusedWriteError(CommandError):
 
 class UnknownGrowthError(RefusedWriteError):
     """Raised by the estimate of a valid write after which later writes cannot be estimated from the applied state.
-    Speculation then measures them all. An estimate does not raise this during speculation."""
+    Speculation then measures them all."""
 
     def __init__(self, size_bytes: int) -> None:
         super().__init__("ERR later writes may allocate more than their estimates")
@@ -191,6 +194,8 @@ class Growth(NamedTuple):
     """Whether later writes may find another paged value, or another part of one, than in the applied state."""
     is_bounded: Callable[[list[bytes]], bool] = lambda _: False
     """Whether a call holds about a page for each argument at most, whatever value it finds."""
+    max_bytes: Callable[[list[bytes]], int] = lambda _: 0
+    """For `Basis.RARE`: the most that a call allocates, whatever value it finds."""
 
     def bytes_for(self, context: Any, argv: list[bytes]) -> int:
         """What a call would allocate in the context's database now; 0 if it would fail."""

@@ -236,6 +236,12 @@ class Batch(msgspec.Struct, eq=False):
     speculation, and the most that both can add to one key."""
     relocates: bool = False
     """Whether its writes may move data of any size from one key to another."""
+    copies: bool = False
+    """Whether its writes may copy a value to another key."""
+    possible_bytes: int = 0
+    """The most that its writes to unknown values allocate (`Growth.max_bytes`). That much is not reserved."""
+    grows: bool = False
+    """For a part of a cross-shard transaction: whether any write has a `Command.growth`."""
     paged_bytes: int = 0
     redirects: bool = False
     """The most that its small writes hold of paged values, and whether it has a script or `Growth.redirects`."""

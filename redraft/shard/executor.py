@@ -26,7 +26,7 @@ from operator import itemgetter, length_hint
 from random import Random
 
 from redraft.commands import errors
-from redraft.commands.command import ALLOCATES_NOTHING, Command, Handler, Kind, Reply
+from redraft.commands.command import ALLOCATES_LITTLE, Command, Handler, Kind, Reply
 from redraft.commands.context import STILL_WAITING, Context
 from redraft.commands.effect_calls import CONTAINERS
 from redraft.commands.reservations import Action, QueueScan, missing_stream_error, value_of_type
@@ -270,7 +270,7 @@ class Executor:
 
     def _write(self, command: Command, argvs: list[list[bytes]], database: int, recipients: Recipients) -> list[Reply]:
         context = self.write_context
-        if command.growth is not None and command.growth.basis not in ALLOCATES_NOTHING and self.keyspace.lazy_free:
+        if command.growth is not None and command.growth.basis not in ALLOCATES_LITTLE and self.keyspace.lazy_free:
             self._free_ahead(command, argvs, database)
         if not self.keyspace.waiters.by_token or context.in_transaction:
             return self._run(context, command, argvs, database, recipients)
@@ -478,7 +478,7 @@ class Executor:
             started = ended
             if cache.is_urgent:
                 cache.trim()
-        if command.growth is not None and command.denies_oom and command.growth.basis not in ALLOCATES_NOTHING:
+        if command.growth is not None and command.denies_oom and command.growth.basis not in ALLOCATES_LITTLE:
             self.peak_bytes = max(self.peak_bytes, self.keyspace.memory_bytes())
             self.has_grown = True
         if context.waiter_token is not None and NAMES_WAITER not in command.traits:

@@ -19,6 +19,8 @@ OFFSET_MASK = BLOCK_BYTES - 1
 ZEROS = bytes(BLOCK_BYTES)
 MAX_BYTES = 512 << 20
 """The limit for the arrays of one value, which is that for a string."""
+MAX_LIST_BYTES = 8 * (MAX_BYTES >> BLOCK_BITS)
+"""The memory of the references to that many blocks, which even an array of empty blocks needs."""
 TOO_LARGE = f"it would have more than {MAX_BYTES >> 20} MB"
 
 

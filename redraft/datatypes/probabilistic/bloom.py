@@ -25,8 +25,10 @@ MAX_ERROR_RATE = 0.25
 """A higher rate is lowered to this."""
 TIGHTENING = 0.5
 """The ratio of a layer's error rate to that of the one before."""
-STEEP_EXPANSION = 4
-"""Up to this expansion, a new layer is at most a few times as large as the memory that the filter already has."""
+STEEP_RATIO = 6
+"""A filter grows steeply if its next layer is more than this many times as large as its last."""
+MAX_HASHES = 1100
+"""Each layer halves the error rate and so adds a hash. A double cannot be halved this often."""
 LAYER_BYTES = 256
 """The memory of a `Layer`."""
 _LN_2, _LN_2_SQUARED = 0.693147180559945, 0.480453013918201
@@ -95,6 +97,7 @@ class BloomFilter(Composite[Header]):
     type_name: ClassVar[bytes] = b"MBbloom--"
     tag: ClassVar[int] = 11
     header_class = Header
+    max_new_blocks_per_item = MAX_HASHES
 
     def header_bytes(self) -> int:
         return LAYER_BYTES * len(self.header.layers)
@@ -117,7 +120,16 @@ class BloomFilter(Composite[Header]):
     @property
     def grows_steeply(self) -> bool:
         """Whether a new layer may be out of proportion to the filter and to the items that fill it."""
-        return self.header.expansion > STEEP_EXPANSION and not self.header.flags & NON_SCALING
+        layer = self._maybe_planned_layer()
+        return layer is not None and layer.bits > STEEP_RATIO * self.header.layers[-1].bits
+
+    def _maybe_planned_layer(self) -> Layer | None:
+        """The layer that would follow the last, if any can."""
+        header = self.header
+        last = header.layers[-1]
+        if header.flags & NON_SCALING or not (error_rate := last.error_rate * TIGHTENING):
+            return None
+        return plan_layer(last.capacity * header.expansion, error_rate)
 
     def growth_bytes(self, items: list[bytes], *, is_exact: bool) -> int:
         """About what some more items may allocate in new layers. Unless `is_exact`, other items may come first."""
@@ -125,10 +137,10 @@ class BloomFilter(Composite[Header]):
         excess = header.count + len(items) - last.first_count - last.capacity
         if not is_exact and self.grows_steeply:
             excess = max(excess, len(items))
-        if excess <= 0 or header.flags & NON_SCALING:
+        if excess <= 0 or (layer := self._maybe_planned_layer()) is None:
             return 0
-        layers_bytes = last.size_bytes * header.expansion * -(-excess // last.capacity)
-        return min(layers_bytes, excess * last.hash_count * blocks.BLOCK_BYTES)
+        excess = min(excess, len(items))  # a loaded layer may have more items than its capacity
+        return min(layer.size_bytes * -(-excess // layer.capacity), excess * layer.hash_count * blocks.BLOCK_BYTES)
 
     def counts(self) -> list[int]:
         """The number of items in each layer."""
@@ -163,9 +175,8 @@ class BloomFilter(Composite[Header]):
             return None
         if header.flags & NON_SCALING:
             raise CommandError("ERR non scaling filter is full")
-        if not (error_rate := last.error_rate * TIGHTENING):
+        if (layer := self._maybe_planned_layer()) is None:
             raise CommandError("ERR problem inserting into filter: it has too many sub-filters")
-        layer = plan_layer(last.capacity * header.expansion, error_rate)
         if self.size_bytes + layer.size_bytes > blocks.MAX_BYTES:
             raise CommandError(f"ERR problem inserting into filter: {blocks.TOO_LARGE}")
         return layer

@@ -71,7 +71,7 @@ class CuckooFilter(Composite[Header]):
     type_name: ClassVar[bytes] = b"MBbloomCF"
     tag: ClassVar[int] = 12
     header_class = Header
-    new_blocks_per_item = 1
+    new_blocks_per_item = max_new_blocks_per_item = 1
     """Adding an item allocates at most this many blocks, since only full buckets have fingerprints to displace."""
 
     def header_bytes(self) -> int:

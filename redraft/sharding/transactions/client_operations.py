@@ -14,7 +14,7 @@ from math import ceil
 from typing import NamedTuple
 
 from redraft.commands import errors as command_errors
-from redraft.commands.command import ALLOCATES_NOTHING, Command, Kind, Reply
+from redraft.commands.command import ALLOCATES_LITTLE, Command, Kind, Reply
 from redraft.commands.lock_keys import Call, keys_of, observed_keys, pushed_keys
 from redraft.commands.traits import PICKS, PUBLISHES
 from redraft.error_codes import EARLIER_WRITE_FAILED, NO_LEADER, UNKNOWN_OUTCOME
@@ -105,7 +105,7 @@ def needs_speculation(command: Command, argv: list[bytes] | None = None) -> bool
         return True
     if command.links is not None and command.may_cross_slots is not None:
         return argv is None or is_linked_read(command, argv)
-    if growth is None or growth.basis in ALLOCATES_NOTHING:
+    if growth is None or growth.basis in ALLOCATES_LITTLE:
         return command.has_inner_calls or command.is_coordinated
     return argv is None or growth.applies is None or growth.applies(argv)
 

@@ -22,6 +22,7 @@ EXEC = [b"EXEC"]
 LONG_RUN = 12
 """Runs of this mean length execute faster than mixed calls."""
 _NAME = itemgetter(0)
+_GROWTH = attrgetter("command.growth")
 
 
 def calls_of(table: CommandTable, sections: list[Section]) -> list[Call]:
@@ -58,6 +59,7 @@ def build_batch(
                 _add_run(batch, table, argvs, database, recipients)
             elif argvs[0] == EXEC:
                 batch.add_transaction(recipients[0][0], Transaction(steps), EXEC, database)
+                batch.grows |= any(map(_GROWTH, steps))
                 steps = None
             else:
                 steps += [TransactionStep(table.lookup_logged(argv), argv, database) for argv in argvs]
@@ -74,6 +76,7 @@ def _add_mixed(batch: Batch, table: CommandTable, section: Section, owners: Iter
     if count:
         batch.add_mixed(None, mixed, argvs[:count], section.database, entry.pack_all(mixed.logged))
         batch.items[-1].recipients[-1:] = islice(owners, count)
+        batch.grows |= mixed.grows
     return count
 
 
@@ -83,6 +86,7 @@ def _add_run(batch: Batch, table: CommandTable, argvs: list[list[bytes]], databa
     for position, (command, run) in enumerate(runs):
         if command.kind is Kind.DATA_WRITE:
             batch.add_writes(None, command, run, database, entry.pack_all(run))
+            batch.grows |= command.growth is not None
         else:
             batch.add_reads(None, command, run, database)
         batch.items[-1].recipients[-1:] = owners if common else [owners[position]]

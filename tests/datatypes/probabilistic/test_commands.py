@@ -20,7 +20,9 @@ from redraft.levels import MODULE_TYPES
 from redraft.node.replica.memory.write_quota import MIN_OVERSHOOT_BYTES
 from redraft.rdb import payload
 from redraft.resp.reply import OK
+from redraft.shard.entry import pack
 from redraft.sharding.transactions.client_operations import needs_speculation
+from support.cross_shard import A, B, run, sharded_fleet
 from support.pages import PagedShell
 from support.processes import ReplyError
 from support.shell import Shell
@@ -142,6 +144,8 @@ def test_a_filter_that_exceeds_maxmemory_is_refused():
 
 MANY = " ".join(map(str, range(8000)))
 TWENTIES = ["BF.MADD k " + " ".join(map(str, range(start, start + 20))) for start in range(0, 100, 20)]
+SINGLES = [f"BF.ADD k {number}" for number in range(100)]
+STEEP = "1e-300 30 EXPANSION 32768"
 
 
 @pytest.mark.parametrize(
@@ -174,9 +178,13 @@ def test_items_that_would_allocate_a_large_layer_are_refused():
     [
         (["BF.ADD k x"], ["DEL k", "BF.RESERVE k 0.01 2000 EXPANSION 32768", "BF.MADD k MANY"]),
         ([], ["BF.RESERVE k 1e-300 30 EXPANSION 32768", "BF.MADD k " + " ".join(map(str, range(100)))]),
-        (["BF.RESERVE k 1e-300 30 EXPANSION 32768"], TWENTIES),
-        (["BF.ADD k x"], ["DEL k", "BF.INSERT k CAPACITY 30 ERROR 1e-300 EXPANSION 32768 ITEMS a", *TWENTIES]),
-        (["BF.RESERVE j 1e-300 30 EXPANSION 32768"], ["RENAME j k", *TWENTIES]),
+        ([], [f"BF.RESERVE k {STEEP}", *SINGLES]),
+        ([f"BF.RESERVE k {STEEP}"], SINGLES),
+        ([f"BF.RESERVE j {STEEP}"], ["RENAME j k", *SINGLES]),
+        ([f"BF.RESERVE j {STEEP}"], ["COPY j k", *SINGLES]),
+        ([f"BF.RESERVE j {STEEP}"], ["COPY j k", "BF.INSERT k ITEMS " + " ".join(map(str, range(100)))]),
+        ([], [f"EVAL redis.call(unpack(ARGV)) 0 BF.RESERVE k {STEEP}", *SINGLES]),
+        (["CF.RESERVE k 16384 EXPANSION 4096", "CF.INSERT k ITEMS a a a a a"], [f"CF.ADD k {n}" for n in range(9000)]),
     ],
 )
 def test_pipelined_items_do_not_allocate_a_large_layer_unchecked(before, calls):
@@ -184,7 +192,55 @@ def test_pipelined_items_do_not_allocate_a_large_layer_unchecked(before, calls):
     client = world.connect()
     client.pipeline("PING", *before)
     assert client.pipeline(*(call.replace("MANY", MANY) for call in calls))[-1].args[0].startswith("OOM")
+    assert world.node.shards[0].shard.keyspace.memory_bytes() < 24 << 20
+
+
+@pytest.mark.slow(quick_cases=1)
+@pytest.mark.parametrize(
+    ("before", "calls"),
+    [
+        (["BF.RESERVE k 1e-300 30 EXPANSION 32768"], TWENTIES),
+        (["BF.ADD k x"], ["DEL k", "BF.INSERT k CAPACITY 30 ERROR 1e-300 EXPANSION 32768 ITEMS a", *TWENTIES]),
+        (["BF.RESERVE j 1e-300 30 EXPANSION 32768"], ["RENAME j k", *TWENTIES]),
+    ],
+)
+def test_only_one_call_with_many_items_may_exceed_maxmemory(before, calls):
+    world = World(maxmemory=8 << 20)
+    client = world.connect()
+    client.pipeline("PING", *before)
+    assert client.pipeline(*calls)[-1].args[0].startswith("OOM")
     assert world.node.shards[0].shard.keyspace.memory_bytes() < (8 << 20) + MIN_OVERSHOOT_BYTES
+
+
+def test_items_behind_a_restored_filter_do_not_allocate_a_large_layer_unchecked():
+    world = World(maxmemory=8 << 20)
+    client = world.connect()
+    client(f"BF.RESERVE j {STEEP}")
+    client.send(pack((b"RESTORE", b"k", b"0", client("DUMP j"))))
+    assert client.pipeline(*SINGLES)[-1].args[0].startswith("OOM")
+    assert world.node.shards[0].shard.keyspace.memory_bytes() < 24 << 20
+
+
+@pytest.mark.parametrize("node", [1, 3])
+@pytest.mark.parametrize(
+    ("before", "first"),
+    [
+        ([], [f"BF.RESERVE {A} {STEEP}"]),
+        ([f"BF.RESERVE {A} {STEEP}"], []),
+        ([f"BF.RESERVE {{{A}}}j {STEEP}"], [f"RENAME {{{A}}}j {A}"]),
+    ],
+)
+def test_items_in_a_cross_shard_transaction_do_not_allocate_a_large_layer_unchecked(node, before, first):
+    fleet = sharded_fleet(memory_capacity=128 << 20)
+    run(fleet, "PING", *before)
+    additions = [line.replace(" k ", f" {A} ") for line in SINGLES]
+    assert "OOM" in repr(run(fleet, "MULTI", f"SET {B} 1", *first, *additions, "EXEC", node=node)[-1])
+    assert (run(fleet, f"MEMORY USAGE {A}")[0] or 0) < 64 << 20
+
+
+def test_items_behind_a_script_are_not_speculated_while_they_are_certain_to_fit(monkeypatch):
+    monkeypatch.delattr("redraft.shard.speculation.Speculator._metered")
+    assert World().connect().pipeline("EVAL redis.call('INCR','n') 0", *SINGLES[:50]) == [None, *[1] * 50]
 
 
 def test_items_that_allocate_little_are_admitted_although_the_next_layer_is_large():

@@ -15,8 +15,7 @@ from redraft.commands.page_growth import changed_bytes
 from redraft.commands.shared_effects import record_module_call
 from redraft.commands.table import command
 from redraft.datatypes.probabilistic import blocks
-from redraft.datatypes.probabilistic.bloom import BloomFilter
-from redraft.datatypes.probabilistic.cuckoo import CuckooFilter
+from redraft.datatypes.probabilistic.rdb_forms.content import AnyFilter
 from redraft.errors import CommandError
 from redraft.levels import MODULE_TYPES
 from redraft.resp.reply import Map, Status
@@ -25,13 +24,9 @@ from redraft.values.composite import Composite
 
 V = TypeVar("V", bound=Composite[Any])
 T = TypeVar("T")
-AnyFilter = BloomFilter | CuckooFilter
 
 NOT_FOUND, EXISTS = "ERR not found", "ERR item exists"
 """The errors of the filters' commands."""
-UNCHECKED_ITEMS = 16
-"""A call that only adds this many items is admitted like any small write, since an estimate would cost more than the
-call. Each item allocates at most one block for each hash function."""
 
 
 class _MergedKeys(NumkeysFinder):
@@ -141,7 +136,10 @@ def adds_items(cls: type[AnyFilter], default: AnyFilter) -> Growth:
         found = context.get(argv[1])
         return _allocated_bytes(context, found if isinstance(found, cls) else default, argv[2:])
 
-    return Growth(Basis.PARAMETERS, estimate, applies=lambda argv: len(argv) - 2 > UNCHECKED_ITEMS)
+    def max_bytes(argv: list[bytes]) -> int:
+        return blocks.MAX_LIST_BYTES + (len(argv) - 2) * cls.max_new_blocks_per_item * blocks.BLOCK_BYTES
+
+    return Growth(Basis.RARE, estimate, max_bytes=max_bytes)
 
 
 def _checked(parse: Callable[[list[bytes]], T], argv: list[bytes]) -> T:

@@ -108,6 +108,8 @@ def reserve(context: Context, argv: list[bytes]) -> Reply:
 
 # Adding items.
 
+_ADDS_ITEMS = access.adds_items(BloomFilter, _Settings().planned())
+
 
 def _add(context: Context, key: bytes, bloom: BloomFilter, item: bytes) -> bool:
     """Whether the item is new. Raises CommandError if the filter is full."""
@@ -147,7 +149,7 @@ def _found_or_created(context: Context, key: bytes) -> BloomFilter:
 
 @_group.write(
     "BF.ADD", 3, summary="Add an item to a Bloom filter", complexity=_PER_ITEM, syntax="key item", traits="light",
-    page_growth=_SETS_BITS,
+    growth=_ADDS_ITEMS, page_growth=_SETS_BITS,
 )  # fmt: skip
 def add(context: Context, argv: list[bytes]) -> Reply:
     return _add(context, argv[1], _found_or_created(context, argv[1]), argv[2])
@@ -155,7 +157,7 @@ def add(context: Context, argv: list[bytes]) -> Reply:
 
 @_group.write(
     "BF.MADD", -3, summary="Add items to a Bloom filter", complexity=_PER_ITEM, syntax="key item...",
-    effect=_record_added, growth=access.adds_items(BloomFilter, _Settings().planned()), page_growth=_SETS_BITS,
+    effect=_record_added, growth=_ADDS_ITEMS, page_growth=_SETS_BITS,
 )  # fmt: skip
 def add_many(context: Context, argv: list[bytes]) -> Reply:
     return _add_all(context, argv[1], _found_or_created(context, argv[1]), argv[2:])

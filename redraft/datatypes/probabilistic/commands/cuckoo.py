@@ -105,6 +105,8 @@ def reserve(context: Context, argv: list[bytes]) -> Reply:
 
 # Adding and deleting items.
 
+_ADDS_ITEM = access.adds_items(CuckooFilter, _plan().planned())
+
 
 def _add_all(context: Context, argv: list[bytes], plan: _Plan | None, items: list[bytes]) -> list[int]:
     """The outcome for each item. A missing filter is created by the plan. A command that ends in NX adds no copies."""
@@ -130,11 +132,11 @@ def _add_all(context: Context, argv: list[bytes], plan: _Plan | None, items: lis
 
 @_group.write(
     "CF.ADDNX", 3, summary="Add an item to a cuckoo filter unless it may have it", complexity=_PER_ADDITION,
-    syntax="key item", traits="light", page_growth=_MOVES_FINGERPRINTS,
+    syntax="key item", traits="light", growth=_ADDS_ITEM, page_growth=_MOVES_FINGERPRINTS,
 )  # fmt: skip
 @_group.write(
     "CF.ADD", 3, summary="Add an item to a cuckoo filter", complexity=_PER_ADDITION, syntax="key item", traits="light",
-    page_growth=_MOVES_FINGERPRINTS,
+    growth=_ADDS_ITEM, page_growth=_MOVES_FINGERPRINTS,
 )  # fmt: skip
 def add(context: Context, argv: list[bytes]) -> Reply:
     (outcome,) = _add_all(context, argv, _plan(), argv[2:])

@@ -11,14 +11,21 @@ from collections.abc import Iterator
 from struct import Struct
 
 from redraft.datatypes.probabilistic import blocks
-from redraft.datatypes.probabilistic.bloom import EXACT_SIZES, NON_SCALING, WIDE_HASHES, BloomFilter, Header, Layer
+from redraft.datatypes.probabilistic.bloom import (
+    EXACT_SIZES,
+    MAX_HASHES,
+    NON_SCALING,
+    WIDE_HASHES,
+    BloomFilter,
+    Header,
+    Layer,
+)
 from redraft.datatypes.probabilistic.rdb_forms.chunks import ChunkedContent, Span
 from redraft.datatypes.probabilistic.rdb_forms.content import require
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.module_items import ItemReader, double, string, unsigned
 
-MAX_LAYERS = MAX_HASHES = 1100
-"""Each layer halves the error rate and so adds a hash. A double cannot be halved more often."""
+MAX_LAYERS = MAX_HASHES
 MAX_NUMBER = 1 << 48
 """Counts and capacities are below this, so that their sums fit in a reply."""
 _CHUNK_HEAD, _CHUNK_LAYER = Struct("<QIII"), Struct("<QQQddIQB")

@@ -7,13 +7,17 @@ from collections.abc import Iterator
 from hashlib import sha256
 from typing import Any, ClassVar, Self
 
-from redraft.commands.command import RefusedWriteError
+from redraft.commands.command import RefusedWriteError, UnknownGrowthError
+from redraft.datatypes.probabilistic.bloom import BloomFilter
+from redraft.datatypes.probabilistic.cuckoo import CuckooFilter
 from redraft.rdb import module_items, module_values, payload
 from redraft.rdb.contents import ModuleContent
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.module_items import ItemReader
 from redraft.rdb.reader import Reader
 from redraft.values.composite import Composite
+
+AnyFilter = BloomFilter | CuckooFilter
 
 MAX_CHECKED_BYTES = 64 << 20
 """A payload that is larger when it is decompressed is not decoded before the node has found room for it."""
@@ -78,12 +82,15 @@ def value_of(content: ValueContent) -> Any:
 
 def restored_bytes(body: bytes, size: int) -> int:
     """What RESTORE allocates for a payload that has `size` bytes when it is decompressed. Raises RefusedWriteError if
-    the payload is malformed."""
-    if size <= MAX_CHECKED_BYTES:
-        try:
-            payload.load(body)
-        except PayloadError as error:
-            raise RefusedWriteError(f"ERR {error}") from None
+    the payload is malformed, and UnknownGrowthError if it may be a filter that grows steeply."""
+    if size > MAX_CHECKED_BYTES:
+        raise UnknownGrowthError(size)
+    try:
+        content = payload.load(body)
+    except PayloadError as error:
+        raise RefusedWriteError(f"ERR {error}") from None
+    if isinstance(content, ValueContent) and isinstance(content.value, AnyFilter) and content.value.grows_steeply:
+        raise UnknownGrowthError(size)
     return size
 
 

@@ -44,13 +44,6 @@ class LinkCheck:
                 batch.note_links(links.gives_links(context, argv))
         return may_follow
 
-    def is_needed(self) -> bool:
-        """Whether the shard has any value of a type with links."""
-        for database in self._shard.keyspace.databases.values():  # noqa: SIM110 - a generator would cost more calls
-            if database.footprint.catalog:
-                return True
-        return False
-
     def any_may_follow(self, speculated: Iterable[Call], direct: Iterable[Call]) -> bool:
         """Whether any of the `direct` calls of a transaction's part may have to follow links, behind its others."""
         batch = Batch()

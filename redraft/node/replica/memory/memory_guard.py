@@ -48,11 +48,6 @@ class MemoryGuard:
         self._peak: tuple[int, int] | None = None
         """The free memory and the resident size of the keys when the process was at its largest."""
 
-    @property
-    def limits_pages(self) -> bool:
-        """Whether a paged value may be too large for some writes."""
-        return self._page_growth is not None and self._page_growth.is_attached
-
     def reset(self) -> None:
         """Apply a new capacity or `value-cache-size`."""
         self._peak = None

@@ -37,8 +37,6 @@ MIN_OVERSHOOT_BYTES = 64 << 20
 this much if that is more."""
 NO_MEMORY = "OOM the write does not fit in this node's memory: write less data at a time, or free some"
 
-_NEED_THEIR_VALUES = Basis.SOURCES, Basis.PARAMETERS
-
 Call = tuple[Command, list[bytes], int]
 """A write, its arguments and its database."""
 
@@ -51,6 +49,13 @@ class Verdict(enum.Enum):
     TRY = enum.auto()
     FOLLOW = enum.auto()
     """Like `TRY`, and some may have to follow links (`commands.links`)."""
+
+
+def _needs_speculation(basis: Basis, *, relocates: bool, copies: bool) -> bool:
+    """Whether the applied state is no basis for an estimate, given what the unapplied writes do."""
+    if basis is Basis.PARAMETERS:
+        return relocates or copies
+    return basis is Basis.KEYSPACE or (basis is Basis.SOURCES and relocates)
 
 
 class WriteQuota:
@@ -70,18 +75,24 @@ class WriteQuota:
         # A copy is at most as large as its applied sources plus all data that unapplied writes can put into them.
         inflow = 0
         earlier_paged = 0
+        earlier_possible = 0
         relocates = False
+        copies = False
         redirects = False
         for unapplied in self._shard.unapplied():
             inflow += unapplied.inflow_bytes + unapplied.logged_bytes * MAX_GROWTH
             earlier_paged += unapplied.paged_bytes
+            earlier_possible += unapplied.possible_bytes
             relocates = relocates or unapplied.relocates
+            copies = copies or unapplied.copies
             redirects = redirects or unapplied.redirects
         size = 0
         added = 0
         paged = 0
+        possible = 0
         is_known = True
         is_relocating = False
+        is_copying = False
         is_redirecting = False
         follows_links = False
         has_script = False
@@ -105,9 +116,14 @@ class WriteQuota:
                 is_relocating = True
             elif growth is None or (growth.applies is not None and not growth.applies(argv)):
                 inflow += sum(map(len, argv)) * MAX_GROWTH
-            elif growth.basis is Basis.KEYSPACE or (relocates and growth.basis in _NEED_THEIR_VALUES):
+            elif growth.basis is Basis.RARE and (relocates or copies):
+                possible += growth.max_bytes(argv)
+            elif _needs_speculation(growth.basis, relocates=relocates, copies=copies):
                 is_known = False
             else:
+                if growth.basis is Basis.SOURCES:
+                    copies = True
+                    is_copying = True
                 try:
                     own = growth.stored_bytes(self._context(database), argv)
                     if relocates:  # the target may be gone by then
@@ -124,16 +140,20 @@ class WriteQuota:
         # Small writes often share pages, so their sum only makes them wait, or has their transaction measured.
         if fits and paged and (together := paged + may_wait * earlier_paged) > UNCHECKED_PAGED_BYTES:
             fits = size + together <= self._limits.write_limit_bytes()
+        if fits and possible:
+            fits = self._fits(size + possible + earlier_possible)
         if may_wait and not fits:
             return Verdict.WAIT
         batch.paged_bytes += paged
         batch.redirects = batch.redirects or is_redirecting
         batch.relocates = batch.relocates or is_relocating
+        batch.copies = batch.copies or is_copying
         batch.inflow_bytes += added
         if self._settings.maxmemory:
             self._memory_quota.remaining_bytes -= added // MAX_GROWTH
         if fits and is_known and not follows_links:
             batch.reserved_bytes += size
+            batch.possible_bytes += possible
             return Verdict.LOG
         batch.expected_bytes += size
         return Verdict.FOLLOW if follows_links else Verdict.TRY
@@ -169,9 +189,23 @@ class WriteQuota:
             self._limits.committing[owner] = size
         return None
 
-    def fits_unseen(self, speculated: Iterable[Call], direct: Iterable[Call]) -> bool:
+    def fits_unseen(self, speculated: list[Call], direct: list[Call]) -> bool:
         """Whether the `direct` writes of a transaction's part are certain to fit, behind its others. Its coordinator
-        may not know that this node has large values (`commands.page_growth`)."""
+        has not seen their values."""
+        return self._pages_fit(speculated, direct) and self._rare_growth_is_small(speculated, direct)
+
+    def _rare_growth_is_small(self, speculated: list[Call], direct: list[Call]) -> bool:
+        is_known = not any(command.growth for command, _, _ in speculated)
+        size = 0
+        for command, argv, database in direct:
+            if (growth := command.growth) is None:
+                continue
+            if growth.basis is Basis.RARE:
+                size += self._estimate(command, argv, database) if is_known else growth.max_bytes(argv)
+            is_known = is_known and growth.basis is not Basis.RELOCATION
+        return size <= UNCHECKED_BYTES
+
+    def _pages_fit(self, speculated: list[Call], direct: list[Call]) -> bool:
         size = 0
         redirects = any(command.growth and command.growth.redirects for command, _, _ in speculated)
         for command, argv, database in direct:

@@ -60,14 +60,21 @@ def encoded(batch: Batch, time_ms: int, seed: int = 0, level: int = TRANSACTIONS
 
 
 def admit(
-    node: NodeResources[ShardContext], shard_ctx: ShardContext, branch: Branch, submit: Submit, logged_bytes: int
+    node: NodeResources[ShardContext],
+    shard_ctx: ShardContext,
+    branch: Branch,
+    submit: Submit,
+    commit: Batch,
+    logged_bytes: int,
 ) -> str | None:
-    """Reserve disk space and memory for submitted writes, or return their refusal."""
+    """Reserve disk space and memory for submitted writes, or return their refusal. `commit` is their batch."""
     if not shard_ctx.shard.admit_entry(logged_bytes):
         calls = calls_of(node.table, submit.sections)
         return None if calls and all(is_state_change(argv) for _, argv, _ in calls) else NO_DISK
-    link_check = shard_ctx.quota.link_check
-    if node.memory.guard.limits_pages or link_check.is_needed():
+    if not commit.grows:
+        return None
+    if any(map(attrgetter("protocol"), submit.sections)):
+        link_check = shard_ctx.quota.link_check
         speculated = calls_of(node.table, [section for section in submit.sections if not section.protocol])
         direct = calls_of(node.table, [section for section in submit.sections if section.protocol])
         if not shard_ctx.quota.fits_unseen(speculated, direct) or link_check.any_may_follow(speculated, direct):

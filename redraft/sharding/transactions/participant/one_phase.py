@@ -45,7 +45,7 @@ def commit_in_one_phase(node: NodeResources[ShardContext], submits: Sequence[tup
     if len(parts) < len(submits):
         return False
     for part in parts:
-        if admit(node, part.shard_ctx, part.branch, part.submit, len(part.batch.data)):
+        if admit(node, part.shard_ctx, part.branch, part.submit, part.batch, len(part.batch.data)):
             for other in parts:
                 other.shard_ctx.quota.release_commit(other.branch)
             return False

@@ -254,7 +254,7 @@ class Participant:
         if submit.mode is Mode.PREPARE:
             branch.entry = prepare_batch(self._node, submit, branch.batch, branch.lock.keys)
             size += len(branch.entry.data)
-        refusal = admit(self._node, self._shard_ctx, branch, submit, size)
+        refusal = admit(self._node, self._shard_ctx, branch, submit, branch.batch, size)
         if refusal:
             self.branches.revoke([branch], refusal)
         elif not propose(self._shard_ctx, branch.entry):

@@ -112,7 +112,7 @@ def test_writes_of_bounded_size_are_not_measured_behind_a_script(monkeypatch: py
 
 def test_small_writes_count_together_at_a_coordinator_without_large_values() -> None:
     fleet = small_node("hash", "remote")
-    assert [fleet[each].node.memory.guard.limits_pages for each in (1, 2)] == [False, True]
+    assert [fleet[each].node.table.lookup([b"LPOP", b"k"]).growth is not None for each in (1, 2)] == [False, True]
     assert_refused(run(fleet, "MULTI", "INCR a", *SCATTERED, "EXEC")[-1])
     assert run(fleet, "MULTI", "INCR a", *SCATTERED[:1] * 1000, "EXEC")[-1] == [*range(1, 1002)]
     assert run(fleet, "INCR a", *SCATTERED[1:2] * 1000) == [2, *range(2, 1002)]
