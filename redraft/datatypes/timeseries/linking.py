@@ -36,6 +36,10 @@ UPDATE = b"UPDATE"
 """Like `CLOSE`, for a bucket that was computed again."""
 ERASE = b"ERASE"
 """`source from to`: delete buckets of a destination."""
+COMPACTIONS = (CLOSE, UPDATE, ERASE)
+CAUSED = b"CAUSED"
+"""`fingerprint ...`: changes nothing. As an effect, it follows a write to a source and identifies that write's steps
+for the compactions. Only `replica_order` uses it."""
 ADD_RULE = b"ADD-RULE"
 """`destination aggregator duration alignment`"""
 DROP_RULE = b"DROP-RULE"
@@ -103,7 +107,12 @@ def erase_call(rule: Rule, source: bytes, from_ms: int, to_ms: int) -> list[byte
 
 def unlink_call(key: bytes) -> list[bytes]:
     """The step that removes the source and the rules of a series. It ignores other values."""
-    return step(key, SET_LINKS, msgspec.msgpack.encode((None, ())))
+    return link_call(key, (None, ()))
+
+
+def link_call(key: bytes, links: Links) -> list[bytes]:
+    """The step that replaces the source and the rules of a series."""
+    return step(key, SET_LINKS, msgspec.msgpack.encode(links))
 
 
 def step_for_redis(argv: list[bytes]) -> list[list[bytes]]:
@@ -201,18 +210,23 @@ def create_rule(calls: LinkedCalls, source_key: bytes, rule: Rule) -> Any:
     key = rule.destination
     ends = heads(calls, [source_key, key])
     source = required(ends[source_key])
-    if confirmed(source_key, source, heads(calls, linked_keys(source)))[0] is not None:
+    ends |= heads(calls, linked_keys(source))
+    if confirmed(source_key, source, ends)[0] is not None:
         raise CommandError(errors.SOURCE_HAS_SOURCE)
     destination = required(ends[key])
-    other_source, rules = confirmed(key, destination, heads(calls, linked_keys(destination)))
+    ends |= heads(calls, linked_keys(destination))
+    other_source, rules = confirmed(key, destination, ends)
     if rules:
         raise CommandError(errors.DESTINATION_HAS_RULE)
     if other_source is not None:
         raise CommandError(errors.DESTINATION_HAS_SOURCE)
     settings = rule.aggregator.word, b"%d" % rule.duration_ms, b"%d" % rule.align_ms
+    former = sorted({*linked_keys(Header(source=source.source)), *linked_keys(destination)} - {source_key, key})
     with calls.all_or_nothing():
+        for former_key in former:
+            if ends[former_key] == errors.NO_KEY:  # a Redis replica has an expired key until it is deleted
+                _write(calls, [b"DEL", former_key])
         _write(calls, step(source_key, ADD_RULE, key, *settings))
-        former = sorted({*linked_keys(Header(source=source.source)), *linked_keys(destination)} - {source_key, key})
         _write(calls, step(key, SET_SOURCE, source_key, *former))
     return OK
 
@@ -241,7 +255,7 @@ def rename(calls: LinkedCalls, argv: list[bytes]) -> Any:
     with calls.all_or_nothing():
         _write(calls, unlink_call(old))
         reply = _write(calls, argv)
-        _write(calls, step(new, SET_LINKS, msgspec.msgpack.encode((source, rules))))
+        _write(calls, link_call(new, (source, rules)))
         for key in linked_keys(Header(source=source, rules=rules)):
             _write(calls, step(key, REDIRECT, old, new))
     return reply

@@ -2,27 +2,31 @@
 
 A transaction's effects come shard by shard. That keeps the order for each key, which is all that a standby needs. But
 TS.CREATERULE at a Redis replica must also follow the effects that preceded it at its destination, such as TS.CREATE.
+The same holds for a write that changes a compaction. So the steps that Redis performs at once form a *group*, which
+waits for its last step.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from graphlib import CycleError, TopologicalSorter
 from heapq import heappop, heappush
 
 from redraft.commands.effect_calls import Calls, keys_of_effect
-from redraft.datatypes.timeseries import linking
+from redraft.datatypes.timeseries import linking, rdb_form
+from redraft.datatypes.timeseries.series import Series
+from redraft.values import codec
 
 
 def arranged(calls: Calls, on_inexact: Callable[[str], None]) -> Calls:
     """Implements `DataType.for_redis`."""
-    if _moves_linked_series(calls):
-        on_inexact("a time series with a rule was renamed to another shard")
-    if not (partners := _partners(calls)):
+    if _stores_linked_series(calls):
+        on_inexact("a time series with a rule was restored, imported or renamed to another shard")
+    if not (groups := [*_rule_groups(calls), *_compaction_groups(calls)]):
         return calls
     try:
-        calls = [*_with_selects(calls, _order(calls, partners))]
+        calls = [*_with_selects(calls, _order(calls, groups))]
     except CycleError:
         on_inexact("a transaction has replaced the source of a compaction more than once")
     if _may_end_former_link_later(calls):
@@ -43,12 +47,14 @@ def _may_end_former_link_later(calls: Calls) -> bool:
     return False
 
 
-def _moves_linked_series(calls: Calls) -> bool:
-    """Whether a series gets links after its value was stored whole. No command of Redis can give it those."""
+def _stores_linked_series(calls: Calls) -> bool:
+    """Whether a linked series gets a value, or samples that its rules do not see. No command of Redis does that."""
     stored = set()
     for argv in calls:
         match argv:
-            case [b"REDRAFT", b"STORE", key, *_]:
+            case [b"REDRAFT", b"STORE", key, record, *_] if _keeps_links(key, record):
+                return True
+            case [b"REDRAFT", b"STORE" | rdb_form.LOAD, key, *_]:
                 stored.add(key)
             case [b"REDRAFT", linking.STEP, key, linking.SET_LINKS, _] if key in stored:
                 if argv != linking.unlink_call(key):
@@ -56,8 +62,32 @@ def _moves_linked_series(calls: Calls) -> bool:
     return False
 
 
-def _partners(calls: Calls) -> dict[int, int]:
-    """For each rule that is created or deleted: the position of its earlier step, and that of its later one."""
+def _keeps_links(key: bytes, record: bytes) -> bool:
+    """Whether a record has a series whose links are valid at a key."""
+    if not record or record[0] & codec.TYPE_MASK != Series.tag:
+        return False
+    series, _ = codec.decode(record)
+    return isinstance(series, Series) and series.header.key == key and series.has_links()
+
+
+def _compaction_groups(calls: Calls) -> Iterator[list[int]]:
+    """For each write that changes compactions: its position, that of its `CAUSED`, and those of their steps."""
+    steps: dict[bytes, deque[int]] = defaultdict(deque)
+    causes: dict[int, list[bytes]] = {}
+    for position, argv in enumerate(calls):
+        match argv:
+            case [b"REDRAFT", linking.STEP, _, linking.CAUSED, *fingerprints]:
+                causes[position] = fingerprints
+            case [b"REDRAFT", linking.STEP, _, operation, *_] if operation in linking.COMPACTIONS:
+                steps[b"%d" % linking.fingerprint(argv)].append(position)
+    for position, fingerprints in causes.items():
+        # A step is not recorded if its rule has ended.
+        found = [steps[fingerprint].popleft() for fingerprint in fingerprints if steps[fingerprint]]
+        yield sorted([position - 1, position, *found])
+
+
+def _rule_groups(calls: Calls) -> list[list[int]]:
+    """For each rule that is created or deleted: the positions of its two steps."""
     at_sources: dict[tuple[bytes, ...], list[int]] = defaultdict(list)
     at_destinations: dict[tuple[bytes, ...], list[int]] = defaultdict(list)
     for position, argv in enumerate(calls):
@@ -69,27 +99,29 @@ def _partners(calls: Calls) -> dict[int, int]:
             case [b"REDRAFT", linking.STEP, destination, linking.SET_SOURCE, *sources]:
                 at_destinations[destination, *sources[:1]].append(position)
     pairs = (pair for rule in at_sources for pair in zip(at_sources[rule], at_destinations[rule], strict=False))
-    return {min(pair): max(pair) for pair in pairs}
+    return [sorted(pair) for pair in pairs]
 
 
-def _order(calls: Calls, partners: dict[int, int]) -> list[int]:
-    """The positions in their new order. The earlier step of a rule waits for the later one, and so does all that
-    follows it at its key. Everything else keeps its place. Raises CycleError."""
+def _order(calls: Calls, groups: list[list[int]]) -> list[int]:
+    """The positions in their new order. The earlier steps of a group wait for its last one, and so does all that
+    follows them at their keys. Everything else keeps its place. Raises CycleError."""
+    by_last = {group[-1]: group for group in groups}
+    last_of = {position: group[-1] for group in groups for position in group}
     sorter: TopologicalSorter[int] = TopologicalSorter()
     latest: dict[bytes, int] = {}
     for position, argv in enumerate(calls):
-        node, keys = partners.get(position, position), keys_of_effect(argv)
-        sorter.add(node, *[latest[key] for key in keys if key in latest])
+        node = last_of.get(position, position)
+        keys = keys_of_effect(argv)
+        sorter.add(node, *[latest[key] for key in keys if latest.get(key, node) != node])
         latest.update(dict.fromkeys(keys, node))
     sorter.prepare()
-    earlier_steps = {later: earlier for earlier, later in partners.items()}
     ready: list[int] = []
     order = []
     while sorter.is_active():
         for node in sorter.get_ready():
             heappush(ready, node)
         node = heappop(ready)
-        order += [earlier_steps[node], node] if node in earlier_steps else [node]
+        order += by_last.get(node, [node])
         sorter.done(node)
     return order
 

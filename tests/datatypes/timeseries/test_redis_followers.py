@@ -9,12 +9,15 @@ import pytest
 
 from oracle.modules import load_options
 from redraft import testing
-from redraft.datatypes.timeseries import linking
+from redraft.datatypes.timeseries import chunks, linking
 from redraft.datatypes.timeseries.replica_order import arranged
+from redraft.resp.parser import unpack_calls
 from redraft.shard.entry import pack
 from support.command_line import redraft
+from support.effects import drain, record
 from support.processes import Connection, RedisServer
 from support.releases import server_program
+from support.world import World
 
 
 def calls(text):
@@ -41,6 +44,57 @@ def calls(text):
 )
 def test_the_two_steps_of_a_rule_come_together_after_what_preceded_either(recorded, expected):
     assert arranged(calls(recorded), pytest.fail) == calls(expected)
+
+
+CLOSE = "STEP d CLOSE s 0 5"
+CLOSING = f"STEP s TS.ADD 11 1; STEP s CAUSED {linking.fingerprint(calls(CLOSE)[0])}"
+
+
+@pytest.mark.parametrize(
+    ("recorded", "expected"),
+    [
+        (f"{CLOSE}; TS.DEL d 0 0; {CLOSING}", f"{CLOSE}; {CLOSING}; TS.DEL d 0 0"),
+        (f"{CLOSING}; DEL s; TS.DEL d 0 0; {CLOSE}", f"TS.DEL d 0 0; {CLOSING}; {CLOSE}; DEL s"),
+        (f"{CLOSING}; {CLOSE}; TS.DEL d 0 0; {CLOSING}; {CLOSE}",) * 2,
+        (f"{CLOSING}; DEL d",) * 2,
+    ],
+)
+def test_a_write_that_changes_a_compaction_takes_the_place_of_that_change(recorded, expected):
+    assert arranged(calls(recorded), pytest.fail) == calls(expected)
+
+
+@pytest.mark.parametrize(
+    ("key", "write", "is_exact"),
+    [
+        ("s", "RESTORE", False),
+        ("d", "RESTORE", False),
+        ("x", "RESTORE", True),
+        ("s", "LOAD", False),
+        ("d", "LOAD", True),
+    ],
+)
+def test_a_linked_series_that_is_restored_or_loaded_needs_a_full_copy(key, write, is_exact):
+    world, reasons = World(), []
+    client = world.connect()
+    client.pipeline("TS.CREATE s", "TS.CREATE d", "TS.CREATERULE s d AGGREGATION sum 10")
+    recorded = record(world)
+    if write == "LOAD":
+        assert client("REDRAFT", "LOAD-SERIES", key, chunks.pack_raw([1], [1.0])) == 1
+    else:
+        assert client("RESTORE", key, 0, client("DUMP", key.replace("x", "s")), "REPLACE") == b"OK"
+    arranged(unpack_calls(drain(recorded)), reasons.append)
+    assert (not reasons) == is_exact
+
+
+def test_an_expired_source_is_deleted_before_its_compaction_gets_another():
+    world = World(active_expire="no")
+    client = world.connect()
+    client.pipeline("TS.CREATE s", "TS.CREATE t", "TS.CREATE d", "TS.CREATERULE s d AGGREGATION sum 10", "PEXPIRE s 1")
+    recorded = record(world)
+    world.clock.ns += 5_000_000
+    assert client("TS.CREATERULE t d AGGREGATION sum 10") == b"OK"
+    effects = [argv for argv in unpack_calls(drain(recorded)) if argv[0] != b"SELECT"]
+    assert effects[:2] == calls("DEL s; STEP t ADD-RULE d sum 10 0")
 
 
 def test_only_a_series_that_moves_with_its_links_needs_a_full_copy():
@@ -84,6 +138,24 @@ def test_a_replica_of_several_shards_keeps_the_rules_of_transactions_and_renamed
         ours("EXEC")
         assert_equal([f"d{number}" for number in range(20)])
         assert b"unexpected_error_replies:0" in replica("INFO", "stats")
+        for number in range(12, 20):
+            lines = [
+                "ADD s# 21 3",
+                "DEL d# 10 10",
+                "DEL d# 20 20",
+                "ADD s# 31 4",
+                "ADD s# 41 5",
+                "INCRBY d# 1 TIMESTAMP 30",
+            ]
+            for line in "MULTI", *(f"TS.{line}" for line in lines), "EXEC":
+                ours(*line.replace("#", str(number)).split())
+        assert_equal([f"d{number}" for number in range(12, 20)])
+        assert b"sync_full:1\r" in ours("INFO", "stats")
+        for key in "s12", "d13":
+            ours("RESTORE", key, 0, ours("DUMP", key), "REPLACE")
+        ours("REDRAFT", "LOAD-SERIES", "s14", chunks.pack_raw([51, 61], [1.0, 1.0]))
+        ours("TS.MADD", "s12", 71, 1, "s13", 71, 1, "s14", 71, 1)
+        assert_equal(["d12", "d13", "d14"])
         for number in range(4, 12):  # each deletion ends a rule that would forbid the new one
             ours("TS.CREATE", f"x{number}")
             gone, source, destination = ("s#", "d#", "x#") if number % 2 else ("d#", "x#", "s#")

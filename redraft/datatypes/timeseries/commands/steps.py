@@ -30,7 +30,6 @@ from redraft.errors import CommandError
 
 INVALID_SAMPLES = "ERR the samples must have 16 bytes each, and ascending timestamps from 0 on"
 
-_COMPACTIONS = (linking.CLOSE, linking.UPDATE, linking.ERASE)
 _GIVE_LINKS = frozenset({linking.ADD_RULE, linking.SET_SOURCE, linking.SET_LINKS, *WRITES})
 """The operations that may give a series links, or open another bucket."""
 
@@ -65,11 +64,16 @@ def execute_step(context: Context, argv: list[bytes]) -> Reply:
         reply = WRITES[operation](context, [operation, key, *words], changes)
         if context.db.changes != before:
             context.emit("d ts.add" if operation == b"TS.MADD" else f"d {operation.decode().lower()}", key)
+        if changes and context.effects is not None:
+            fingerprints = [b"%d" % linking.fingerprint(change) for change in changes]
+            context.add_effect(*linking.step(key, linking.CAUSED, *fingerprints), needs=MODULES | TRANSLATION)
         return [linking.fingerprint(argv), reply, changes]
+    if operation == linking.CAUSED:
+        return [linking.fingerprint(argv), 0]
     if operation not in _OPERATIONS:
         raise CommandError(SYNTAX)
     series = context.get(key)
-    if not isinstance(series, Series) or (operation in _COMPACTIONS and [series.header.source] != words[:1]):
+    if not isinstance(series, Series) or (operation in linking.COMPACTIONS and [series.header.source] != words[:1]):
         return [linking.fingerprint(argv), 0]
     context.db.begin_change(key, series)
     series.header.key = key
@@ -181,4 +185,7 @@ def load_samples(context: Context, argv: list[bytes]) -> Reply:
         series.header.update_rules()
         series.header.rules = tuple(replace(rule, before_last=None) for rule in series.header.rules)
         context.add_effect(b"REDRAFT", LOAD, key, raw, needs=MODULES | TRANSLATION)
+        if series.header.rules:  # tells `replica_order` that a Redis replica's rules would see the samples
+            links = series.header.source, series.header.rules
+            context.add_effect(*linking.link_call(key, links), needs=MODULES | TRANSLATION)
     return len(times) - start
