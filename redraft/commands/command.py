@@ -144,8 +144,8 @@ class Basis(enum.Enum):
     PARAMETERS = enum.auto()
     """The parameters of the value that it adds to, such as the rate at which a filter grows."""
     RARE = enum.auto()
-    """Like `PARAMETERS`, but few values make the write allocate much. It is speculated only if its estimate is large,
-    or if its value is unknown and `Growth.max_bytes` does not fit."""
+    """Like `PARAMETERS`, but few values make the write allocate much. If an unapplied write may replace its value, it
+    is still logged as usual while `Growth.max_bytes` fits."""
     SOURCES = enum.auto()
     """The keys that it copies from."""
     KEYSPACE = enum.auto()
@@ -157,6 +157,7 @@ class Basis(enum.Enum):
 
 
 ALLOCATES_LITTLE = (Basis.RELOCATION, Basis.LINKS, Basis.RARE)
+"""Writes with these are executed and coordinated like those without a growth. Only their admission differs."""
 UNCHECKED_PAGED_BYTES = 8 << 20
 """A write may always hold this much of paged values, since a full node must accept the removals that free memory."""
 
@@ -194,6 +195,8 @@ class Growth(NamedTuple):
     """Whether later writes may find another paged value, or another part of one, than in the applied state."""
     is_bounded: Callable[[list[bytes]], bool] = lambda _: False
     """Whether a call holds about a page for each argument at most, whatever value it finds."""
+    replaces_key: bool = False
+    """Whether the write may put the whole value of one key under another."""
     max_bytes: Callable[[list[bytes]], int] = lambda _: 0
     """For `Basis.RARE`: the most that a call allocates, whatever value it finds."""
 

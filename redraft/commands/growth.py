@@ -21,6 +21,8 @@ Estimate = Callable[[Context, list[bytes]], int]
 
 RELOCATES = Growth(Basis.RELOCATION, lambda _context, _argv: 0)
 """The growth of a write that allocates nothing, but moves data out of a key."""
+MOVES_KEYS = RELOCATES._replace(replaces_key=True)
+"""The growth of a write that moves whole values."""
 LINKS = Growth(Basis.LINKS, lambda _context, _argv: 0, lambda _: False)
 """The growth of a write that allocates in proportion to its request, but declares `links` (`commands.links`)."""
 

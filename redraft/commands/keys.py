@@ -17,7 +17,7 @@ from redraft.commands.context import Context
 from redraft.commands.effect_rules import Effect, Renamed
 from redraft.commands.events import Call
 from redraft.commands.grammar import Grammar, Option
-from redraft.commands.growth import RELOCATES
+from redraft.commands.growth import MOVES_KEYS
 from redraft.commands.links import NEEDS_LINKS, LinkedCalls, Links
 from redraft.commands.members import SCAN_OPTIONS
 from redraft.commands.options import options
@@ -167,7 +167,7 @@ def _rename_events(call: Call) -> None:
 @command(
     "RENAME", 3, "write", group="generic", since="1.0.0", summary="Rename a key, replacing any existing target",
     keys=(1, 2, 1), access="RW access delete; OW update", acl="keyspace", syntax="key newkey", events=_rename_events,
-    effect=Renamed(b"RENAME"), growth=RELOCATES, page_growth=REDIRECTS, links=_RENAMES_LINKED,
+    effect=Renamed(b"RENAME"), growth=MOVES_KEYS, page_growth=REDIRECTS, links=_RENAMES_LINKED,
 )  # fmt: skip
 def rename(context: Context, argv: list[bytes]) -> Any:
     _rename(context, argv[1], argv[2], overwrite=True)
@@ -178,7 +178,7 @@ def rename(context: Context, argv: list[bytes]) -> Any:
     "RENAMENX", 3, "write fast", group="generic", since="1.0.0", summary="Rename a key unless the new name is taken",
     keys=(1, 2, 1), access="RW access delete; OW insert", acl="keyspace", syntax="key newkey",
     history="3.2.0 Both names may be the same", events=_rename_events,
-    effect=Renamed(b"RENAME"), growth=RELOCATES, page_growth=REDIRECTS, links=_RENAMES_LINKED,
+    effect=Renamed(b"RENAME"), growth=MOVES_KEYS, page_growth=REDIRECTS, links=_RENAMES_LINKED,
 )  # fmt: skip
 def renamenx(context: Context, argv: list[bytes]) -> Any:
     return int(_rename(context, argv[1], argv[2], overwrite=False))
@@ -215,7 +215,7 @@ def _estimate_copy(context: Context, argv: list[bytes]) -> int:
     keys=(1, 2, 1), access="RO access; OW update", acl="keyspace",
     syntax="source destination [DB destination-db] [REPLACE]", events=_copy_events,
     traits="cross_database walks_values", footprint=_copy_footprint,
-    effect=Effect.COPY, growth=Growth(Basis.SOURCES, _estimate_copy),
+    effect=Effect.COPY, growth=Growth(Basis.SOURCES, _estimate_copy, replaces_key=True),
 )  # fmt: skip
 def copy(context: Context, argv: list[bytes]) -> Any:
     source, target = argv[1], argv[2]
@@ -248,7 +248,8 @@ def _move_events(call: Call) -> None:
 @command(
     "MOVE", 3, "write fast", group="generic", since="1.0.0", summary="Move a key to another database",
     keys=(1, 1, 1), access="RW access update", acl="keyspace", syntax="key db", events=_move_events,
-    traits="cross_database", footprint=_move_footprint, effect=Effect.VERBATIM, growth=RELOCATES, page_growth=REDIRECTS,
+    traits="cross_database", footprint=_move_footprint, effect=Effect.VERBATIM,
+    growth=MOVES_KEYS, page_growth=REDIRECTS,
 )  # fmt: skip
 def move(context: Context, argv: list[bytes]) -> Any:
     key = argv[1]
@@ -320,7 +321,7 @@ def _record_swapdb(context: Context, argv: list[bytes], reply: Reply) -> None:
 @command(
     "SWAPDB", 3, "write fast", group="server", since="4.0.0", acl="keyspace dangerous",
     summary="Exchange two databases", syntax="index1 index2", traits="in_one_shard", footprint=_swap_footprint,
-    effect=_record_swapdb, growth=RELOCATES, page_growth=REDIRECTS, links=Links(gives_links=lambda *_: None),
+    effect=_record_swapdb, growth=MOVES_KEYS, page_growth=REDIRECTS, links=Links(gives_links=lambda *_: None),
 )  # fmt: skip
 def swapdb(context: Context, argv: list[bytes]) -> Any:
     count = context.keyspace.limit

@@ -91,9 +91,11 @@ class DataType:
     own_effects: Mapping[bytes, Callable[[list[bytes]], list[list[bytes]]]] = field(default_factory=dict)
     """The subcommands of REDRAFT that it records as effects, whose first argument is their only key. Each has a
     function that converts a call to those for a Redis replica."""
-    for_redis: Callable[[list[list[bytes]], Callable[[str], None]], list[list[bytes]]] | None = None
-    """Rewrites a batch of effects that needs `TRANSLATION` for a Redis replica, before `own_effects` are converted. It
-    calls its second argument with the reason if the replica would not get the same data."""
+    order_for_redis: Callable[[list[list[bytes]], Callable[[str], None]], list[list[bytes]]] | None = None
+    """Reorders a batch of effects that needs `TRANSLATION` for a Redis replica, before any is converted. It calls its
+    second argument with the reason if the replica would not get the same data."""
+    calls_for_redis: Mapping[bytes, Callable[[list[bytes]], list[list[bytes]]]] = field(default_factory=dict)
+    """Like `own_effects`, for Redis's own commands by their upper-case names."""
 
 
 DATA_TYPES: list[DataType] = []
@@ -108,6 +110,8 @@ REMOVAL_EVENTS: set[bytes] = set()
 """The `removal_events` of all registered types."""
 OWN_EFFECTS: dict[bytes, Callable[[list[bytes]], list[list[bytes]]]] = {}
 """The `own_effects` of all registered types."""
+CALLS_FOR_REDIS: dict[bytes, Callable[[list[bytes]], list[list[bytes]]]] = {}
+"""The `calls_for_redis` of all registered types."""
 
 
 def register(data_type: DataType) -> None:
@@ -122,6 +126,7 @@ def register(data_type: DataType) -> None:
     TYPE_GROUPS.add(data_type.group)
     REMOVAL_EVENTS.update(data_type.removal_events)
     OWN_EFFECTS.update(data_type.own_effects)
+    CALLS_FOR_REDIS.update(data_type.calls_for_redis)
     if data_type.has_catalog:
         value_class: Any = data_type.value_class
         catalog.LISTED_CLASSES.update((value_class, paged_class(value_class)))

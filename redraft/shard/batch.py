@@ -236,8 +236,8 @@ class Batch(msgspec.Struct, eq=False):
     speculation, and the most that both can add to one key."""
     relocates: bool = False
     """Whether its writes may move data of any size from one key to another."""
-    copies: bool = False
-    """Whether its writes may copy a value to another key."""
+    replaces_keys: bool = False
+    """Whether its writes may put a value under a key that no estimate has seen there."""
     possible_bytes: int = 0
     """The most that its writes to unknown values allocate (`Growth.max_bytes`). That much is not reserved."""
     grows: bool = False
@@ -539,7 +539,7 @@ class Batch(msgspec.Struct, eq=False):
         self.writes, self.logged_bytes = estimates
 
     def _speculate_last(self) -> None:
-        self.relocates = True
+        self.relocates = self.replaces_keys = True
         self.speculative.append(SpeculativeItem(len(self.items) - 1, len(self.fragments), self.database))
         self.fragments.append(b"")
 

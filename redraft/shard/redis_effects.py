@@ -7,7 +7,7 @@ from itertools import chain
 
 from redraft.commands.dump_contents import content_of
 from redraft.commands.hash_arguments import MAX_DEADLINE_MS
-from redraft.commands.type_registry import DATA_TYPES, OWN_EFFECTS
+from redraft.commands.type_registry import CALLS_FOR_REDIS, DATA_TYPES, OWN_EFFECTS
 from redraft.commands.unfinished import finished
 from redraft.rdb import encode, payload
 from redraft.rdb.formats import PLACEHOLDER_CONSUMER, VALKEY_9, Feature, Format
@@ -35,8 +35,8 @@ def conversion(
     reason if only a full copy would give the server the same data."""
     effects = unpack_calls(commands)
     for data_type in DATA_TYPES:
-        if data_type.for_redis is not None:
-            effects = data_type.for_redis(effects, on_inexact)
+        if data_type.order_for_redis is not None:
+            effects = data_type.order_for_redis(effects, on_inexact)
     calls = []
     for argv in effects:
         match argv:
@@ -65,6 +65,8 @@ def _converted(argv: list[bytes], rdb_format: Format) -> list[list[bytes]]:
             calls = [as_command(argv) if is_recent else [b"XDEL", key, *ids]]
         case [b"REDRAFT", name, *_] if name in OWN_EFFECTS:
             calls = OWN_EFFECTS[name](argv)
+        case [name, *_] if name in CALLS_FOR_REDIS:
+            calls = CALLS_FOR_REDIS[name](argv)
         case [b"REDRAFT", *_]:
             calls = []
         case [b"XCFGSET" | b"XIDMPRECORD", *_] if not is_recent:

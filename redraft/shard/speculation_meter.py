@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
-from redraft.commands.command import UNCHECKED_PAGED_BYTES, Command
+from redraft.commands.command import UNCHECKED_PAGED_BYTES, Basis, Command, Growth
 from redraft.commands.context import Context
 from redraft.commands.growth import LINKS
 from redraft.errors import CommandError
+from redraft.keyspace.cold.marker import Cold
+from redraft.keyspace.database import Database
+from redraft.keyspace.sizes import counted_bytes, plain_bytes
 from redraft.shard.batch import Batch
 from redraft.values.btree.cache import PageCache
+from redraft.values.packed import Packed
 
 UNCHECKED_BYTES = 64 << 10
 """Growth up to this size is admitted like any ordinary write, without a look at the node's memory."""
@@ -30,6 +34,26 @@ OVERDRAFT_BYTES = 1 << 20
 TOO_MANY_EFFECTS = "OOM the script writes more than fits in one log entry: write less data at a time"
 
 
+_UPPER_BOUNDS = Basis.PARAMETERS, Basis.RARE
+"""Most writes with these allocate far less than their estimates."""
+
+
+class _Bound(NamedTuple):
+    """What was charged for a write to one key."""
+
+    database: Database
+    key: bytes
+    old_bytes: int
+    charged_bytes: int
+
+
+def _size_of(database: Database, key: bytes) -> int:
+    value = database.stored(key)
+    if value is None:
+        return 0
+    return counted_bytes(value) if isinstance(value, Cold | Packed) else plain_bytes(value)
+
+
 class Quota(Protocol):
     """The node's memory limits, as seen from the layer below."""
 
@@ -45,6 +69,7 @@ class SpeculationMeter:
 
     __slots__ = (
         "_batch",
+        "_bound",
         "_check_at",
         "_effect_bytes",
         "_grown_bytes",
@@ -64,6 +89,7 @@ class SpeculationMeter:
         self._effect_bytes = -batch.logged_bytes  # bytes sent by clients are not amplification
         self._check_at = UNCHECKED_BYTES
         self._unchecked_bytes = 0
+        self._bound: _Bound | None = None
         self._overdraft_until: int | None = None
 
     def release_batch(self) -> None:
@@ -107,10 +133,26 @@ class SpeculationMeter:
         """Account for what a write is about to add to the keyspace. Raises CommandError."""
         if command.growth is not None:
             if command.growth is not LINKS:
-                self.charge_bytes(command.growth.bytes_for(context, argv))
+                self._charge_estimate(context, command.growth, argv)
             links = command.links
             if links is not None and links.follow is None and links.gives_links is not None and self._batch is not None:
                 self._batch.note_links(links.gives_links(context, argv))
+
+    def _charge_estimate(self, context: Context, growth: Growth, argv: list[bytes]) -> None:
+        size = growth.bytes_for(context, argv)
+        if size and growth.basis in _UPPER_BOUNDS:
+            self._refund_unused()
+            self.charge_bytes(size)
+            self._bound = _Bound(context.db, argv[1], _size_of(context.db, argv[1]), size)
+        else:
+            self.charge_bytes(size)
+
+    def _refund_unused(self) -> None:
+        """Take back what the last write with an upper bound has not allocated."""
+        if (bound := self._bound) is not None:
+            grown_bytes = max(0, _size_of(bound.database, bound.key) - bound.old_bytes)
+            self._grown_bytes -= max(0, bound.charged_bytes - grown_bytes)
+            self._bound = None
 
     def charge_bytes(self, size: int) -> None:
         """Account for memory that is about to be allocated. Raises CommandError."""

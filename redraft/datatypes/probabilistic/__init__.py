@@ -16,7 +16,7 @@ from __future__ import annotations
 from redraft.commands import modules, type_registry
 from redraft.datatypes.probabilistic.rdb_forms import content
 from redraft.datatypes.probabilistic.rdb_forms.bloom import BloomContent
-from redraft.datatypes.probabilistic.rdb_forms.count_min import CountMinContent, with_silent_increments
+from redraft.datatypes.probabilistic.rdb_forms.count_min import CountMinContent, silent_increments
 from redraft.datatypes.probabilistic.rdb_forms.cuckoo import CuckooContent
 from redraft.datatypes.probabilistic.rdb_forms.t_digest import TDigestContent
 from redraft.datatypes.probabilistic.rdb_forms.top_k import TopKContent
@@ -56,6 +56,6 @@ for _title, _group, _form, _preview in _TYPES:
             restored_bytes=content.restored_bytes,
             follower_needs=Needs.MODULES.value,
             preview_command=_preview,
-            for_redis=with_silent_increments if _form is CountMinContent else None,
+            calls_for_redis={b"CMS.INCRBY": silent_increments} if _form is CountMinContent else {},
         )
     )

@@ -6,6 +6,7 @@ fingerprints of the last layer move to their other buckets. If that makes no roo
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import ClassVar, NamedTuple
 
 import msgspec
@@ -16,6 +17,7 @@ from redraft.values.composite import Composite
 
 MAX_LAYERS = 1024
 """Each lookup visits all layers. Only one command with very many copies of an item gets near this."""
+SMALL_LAYER_BYTES = 16 << 10
 LAYER_BYTES = 128
 """The memory of a `Layer`."""
 
@@ -96,16 +98,21 @@ class CuckooFilter(Composite[Header]):
 
     @property
     def grows_steeply(self) -> bool:
-        """Whether a new layer may be out of proportion to the filter. Even a few copies of one item can need one."""
-        return self.header.expansion > 1
+        """Whether a few items may allocate much. Even a few copies of one item can need a layer, again and again."""
+        header = self.header
+        return header.expansion > 1 or header.expansion * self.layer_bytes(header.layers[-1]) > SMALL_LAYER_BYTES
 
     def growth_bytes(self, items: list[bytes], *, is_exact: bool) -> int:
         """About what some more items may allocate in new layers. Unless `is_exact`, other items may come first. While
         the filter is at most half full, only repeated items are likely to need a layer."""
         header = self.header
-        has_room = 2 * (header.count + len(items)) <= self.size_bytes and (is_exact or not self.grows_steeply)
-        overflowing = len(items) - len(set(items)) if has_room else len(items)
-        return min(self.layer_bytes(header.layers[-1]) * header.expansion, overflowing * blocks.BLOCK_BYTES)
+        next_bytes = self.layer_bytes(header.layers[-1]) * header.expansion
+        copies = max(Counter(items).values()) if len(items) > header.bucket_size else 1
+        if copies > header.bucket_size:  # the other items then go to the layers that these have added
+            next_bytes = copies * next_bytes if header.expansion <= 1 else blocks.MAX_BYTES
+        elif 2 * (header.count + len(items)) <= self.size_bytes and (is_exact or not self.grows_steeply):
+            return 0
+        return min(next_bytes, len(items) * blocks.BLOCK_BYTES)
 
     def append_layer(self, bucket_count: int, *, is_allocated: bool = True) -> None:
         """Add an empty layer."""

@@ -56,6 +56,6 @@ type_registry.register(
         rename_linked=linking.rename,
         unlink_effect=linking.unlink_call,
         own_effects={linking.STEP: linking.step_for_redis, rdb_form.LOAD: rdb_form.load_for_redis},
-        for_redis=replica_order.arranged,
+        order_for_redis=replica_order.arranged,
     )
 )

@@ -15,7 +15,7 @@ from redraft.datatypes.timeseries import chunks
 from redraft.datatypes.timeseries.series import Series
 
 FIRST_BLOCK_CHUNKS = 2
-MAX_BLOCK_CHUNKS = 64
+MAX_BLOCK_CHUNKS = 32
 """Blocks grow to this size, so that a query with COUNT decodes little, and a step of any query is short."""
 
 Array = NDArray[Any]

@@ -40,6 +40,8 @@ COMPACTIONS = (CLOSE, UPDATE, ERASE)
 CAUSED = b"CAUSED"
 """`fingerprint ...`: changes nothing. As an effect, it follows a write to a source and identifies that write's steps
 for the compactions. Only `replica_order` uses it."""
+INEXACT = b"INEXACT"
+"""Changes nothing. As an effect, it precedes a write after which Redis's rules would compute other buckets."""
 ADD_RULE = b"ADD-RULE"
 """`destination aggregator duration alignment`"""
 DROP_RULE = b"DROP-RULE"
@@ -107,12 +109,7 @@ def erase_call(rule: Rule, source: bytes, from_ms: int, to_ms: int) -> list[byte
 
 def unlink_call(key: bytes) -> list[bytes]:
     """The step that removes the source and the rules of a series. It ignores other values."""
-    return link_call(key, (None, ()))
-
-
-def link_call(key: bytes, links: Links) -> list[bytes]:
-    """The step that replaces the source and the rules of a series."""
-    return step(key, SET_LINKS, msgspec.msgpack.encode(links))
+    return step(key, SET_LINKS, msgspec.msgpack.encode((None, ())))
 
 
 def step_for_redis(argv: list[bytes]) -> list[list[bytes]]:
@@ -255,7 +252,7 @@ def rename(calls: LinkedCalls, argv: list[bytes]) -> Any:
     with calls.all_or_nothing():
         _write(calls, unlink_call(old))
         reply = _write(calls, argv)
-        _write(calls, link_call(new, (source, rules)))
+        _write(calls, step(new, SET_LINKS, msgspec.msgpack.encode((source, rules))))
         for key in linked_keys(Header(source=source, rules=rules)):
             _write(calls, step(key, REDIRECT, old, new))
     return reply

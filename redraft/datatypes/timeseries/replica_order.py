@@ -14,7 +14,7 @@ from graphlib import CycleError, TopologicalSorter
 from heapq import heappop, heappush
 
 from redraft.commands.effect_calls import Calls, keys_of_effect
-from redraft.datatypes.timeseries import linking, rdb_form
+from redraft.datatypes.timeseries import linking
 from redraft.datatypes.timeseries.series import Series
 from redraft.values import codec
 
@@ -22,21 +22,22 @@ from redraft.values import codec
 def arranged(calls: Calls, on_inexact: Callable[[str], None]) -> Calls:
     """Implements `DataType.for_redis`."""
     if _stores_linked_series(calls):
-        on_inexact("a time series with a rule was restored, imported or renamed to another shard")
-    if not (groups := [*_rule_groups(calls), *_compaction_groups(calls)]):
-        return calls
-    try:
-        calls = [*_with_selects(calls, _order(calls, groups))]
-    except CycleError:
-        on_inexact("a transaction has replaced the source of a compaction more than once")
+        on_inexact("a time series with a rule was restored, or renamed to another shard")
+    if any(argv[:2] == [b"REDRAFT", linking.STEP] and argv[3] == linking.INEXACT for argv in calls):
+        on_inexact("samples of a time series were imported or changed, and Redis's rules would treat them differently")
+    if groups := [*_rule_groups(calls), *_compaction_groups(calls)]:
+        try:
+            calls = [*_with_selects(calls, _order(calls, groups))]
+        except CycleError:
+            on_inexact("a transaction has changed compactions in an order that Redis cannot repeat")
     if _may_end_former_link_later(calls):
-        on_inexact("a compaction rule may have been created before the removal of one that forbids it")
+        on_inexact("a write may have relied on the end of a compaction rule that a later command removes")
     return calls
 
 
 def _may_end_former_link_later(calls: Calls) -> bool:
-    """Whether a rule is created before an effect that may be the one that ended a link of its keys. Redis would then
-    refuse the rule. No TS command among the effects ends a link."""
+    """Whether a step relies on the end of a link, and precedes an effect that may be the one that ended it. Redis would
+    then refuse a new rule, or still follow the old one. No TS command among the effects ends a link."""
     former_keys: set[bytes] = set()
     for argv in calls:
         if former_keys and not argv[0].upper().startswith(b"TS.") and not former_keys.isdisjoint(keys_of_effect(argv)):
@@ -44,17 +45,19 @@ def _may_end_former_link_later(calls: Calls) -> bool:
         match argv:
             case [b"REDRAFT", linking.STEP, _, linking.SET_SOURCE, _, *keys]:
                 former_keys.update(keys)
+            case [b"REDRAFT", linking.STEP, _, linking.FORGET_RULE, destination]:
+                former_keys.add(destination)
     return False
 
 
 def _stores_linked_series(calls: Calls) -> bool:
-    """Whether a linked series gets a value, or samples that its rules do not see. No command of Redis does that."""
+    """Whether a series with links is stored whole. No command of Redis does that."""
     stored = set()
     for argv in calls:
         match argv:
             case [b"REDRAFT", b"STORE", key, record, *_] if _keeps_links(key, record):
                 return True
-            case [b"REDRAFT", b"STORE" | rdb_form.LOAD, key, *_]:
+            case [b"REDRAFT", b"STORE", key, *_]:
                 stored.add(key)
             case [b"REDRAFT", linking.STEP, key, linking.SET_LINKS, _] if key in stored:
                 if argv != linking.unlink_call(key):

@@ -243,6 +243,49 @@ def test_items_behind_a_script_are_not_speculated_while_they_are_certain_to_fit(
     assert World().connect().pipeline("EVAL redis.call('INCR','n') 0", *SINGLES[:50]) == [None, *[1] * 50]
 
 
+@pytest.mark.slow(quick_cases=1)
+@pytest.mark.parametrize(
+    ("before", "call"),
+    [
+        (["BF.RESERVE k 0.01 10", "BF.MADD k a b c d e f g h i j"], "BF.ADD k a"),
+        (["BF.RESERVE k 0.01 1000 EXPANSION 32768", "BF.MADD k " + " ".join(map(str, range(1020)))], "BF.ADD k 1"),
+        (["CF.RESERVE k 8192", f"CF.INSERT k ITEMS {MANY}"], "CF.ADDNX k 1"),
+    ],
+)
+def test_a_script_is_charged_only_what_its_additions_have_allocated(before, call):
+    client = World(memory_capacity=32 << 20).connect()
+    client.pipeline(*before)
+    assert client("EVAL", "for i = 1, 3000 do redis.call(unpack(ARGV)) end return 1", 0, *call.split()) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("form", ["pipeline", "transaction", "one call"])
+def test_copies_of_an_item_do_not_let_other_items_fill_many_layers_unchecked(form):
+    world = World(maxmemory=16 << 20, memory_capacity=64 << 20)
+    client = world.connect()
+    client("CF.RESERVE k 4194304")
+    items = [item for part in range(25) for item in ["copy"] * 5 + [f"{part}.{number}" for number in range(1500)]]
+    lines = [f"CF.ADD k {item}" for item in items]
+    forms = {
+        "pipeline": lines,
+        "transaction": ["MULTI", *lines, "EXEC"],
+        "one call": ["CF.INSERT k ITEMS " + " ".join(items)],
+    }
+    assert "OOM" in repr(client.pipeline(*forms[form]))
+    assert world.node.shards[0].shard.keyspace.memory_bytes() < 24 << 20
+
+
+@pytest.mark.parametrize("other", ["LMOVE a b LEFT LEFT", "EVAL redis.call('INCR','n') 0"])
+def test_additions_between_moves_or_scripts_share_a_log_entry(other):
+    world = World(maxmemory=32 << 20)
+    client = world.connect()
+    client.pipeline("RPUSH a x", other)
+    shard = world.node.shards[0].shard
+    before = shard.applied.index
+    client.pipeline(*[line for addition in SINGLES for line in (other, addition)])
+    assert shard.applied.index == before + 1
+
+
 def test_items_that_allocate_little_are_admitted_although_the_next_layer_is_large():
     client = World(maxmemory=8 << 20).connect()
     client("BF.RESERVE k 0.01 7999 EXPANSION 32768")

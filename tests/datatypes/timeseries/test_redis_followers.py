@@ -11,8 +11,10 @@ from oracle.modules import load_options
 from redraft import testing
 from redraft.datatypes.timeseries import chunks, linking
 from redraft.datatypes.timeseries.replica_order import arranged
+from redraft.rdb.formats import REDIS_8_8
 from redraft.resp.parser import unpack_calls
-from redraft.shard.entry import pack
+from redraft.shard.entry import pack, pack_all
+from redraft.shard.redis_effects import for_redis
 from support.command_line import redraft
 from support.effects import drain, record
 from support.processes import Connection, RedisServer
@@ -84,6 +86,38 @@ def test_a_linked_series_that_is_restored_or_loaded_needs_a_full_copy(key, write
         assert client("RESTORE", key, 0, client("DUMP", key.replace("x", "s")), "REPLACE") == b"OK"
     arranged(unpack_calls(drain(recorded)), reasons.append)
     assert (not reasons) == is_exact
+
+
+@pytest.mark.parametrize("line", ["TS.INCRBY s 2 TIMESTAMP 5", "TS.ADD s 1 1", "TS.DEL s 1 2"])
+@pytest.mark.parametrize("is_first", [False, True])
+def test_a_change_of_old_samples_needs_a_full_copy_only_as_the_first_write_of_a_rule(line, is_first):
+    world, reasons = World(), []
+    client = world.connect()
+    client.pipeline("TS.ADD s 4 1", "TS.CREATE d", "TS.CREATERULE s d AGGREGATION sum 10")
+    client.pipeline(
+        *(
+            ["TS.DELETERULE s d", "TS.ADD s 5 1", "TS.CREATERULE s d AGGREGATION sum 10"]
+            if is_first
+            else ["TS.ADD s 5 1"]
+        )
+    )
+    recorded = record(world)
+    assert isinstance(client(line), int)
+    arranged(unpack_calls(drain(recorded)), reasons.append)
+    assert bool(reasons) == is_first
+
+
+@pytest.mark.parametrize(("text", "is_exact"), [("DEL d; FORGET", True), ("FORGET; DEL d", False)])
+def test_a_rule_that_is_forgotten_before_its_end_needs_a_full_copy(text, is_exact):
+    reasons = []
+    arranged(calls(text.replace("FORGET", "STEP s FORGET-RULE d")), reasons.append)
+    assert (not reasons) == is_exact
+
+
+def test_other_types_keep_their_place_behind_a_delayed_write():
+    effects = pack_all(calls(f"{CLOSING}; DEL s; CMS.INITBYDIM s 10 2; CMS.INCRBY s a 1; {CLOSE}"))
+    names = [argv[0] for argv in unpack_calls(for_redis(effects, REDIS_8_8))]
+    assert names == [b"TS.ADD", b"DEL", b"CMS.INITBYDIM", b"EVAL"]
 
 
 def test_an_expired_source_is_deleted_before_its_compaction_gets_another():

@@ -82,7 +82,7 @@ def value_of(content: ValueContent) -> Any:
 
 def restored_bytes(body: bytes, size: int) -> int:
     """What RESTORE allocates for a payload that has `size` bytes when it is decompressed. Raises RefusedWriteError if
-    the payload is malformed, and UnknownGrowthError if it may be a filter that grows steeply."""
+    the payload is malformed, and UnknownGrowthError if it is a filter that grows steeply or is too large to tell."""
     if size > MAX_CHECKED_BYTES:
         raise UnknownGrowthError(size)
     try:

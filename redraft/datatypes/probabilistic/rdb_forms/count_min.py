@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 from redraft.datatypes.probabilistic import blocks
 from redraft.datatypes.probabilistic.count_min import MAX_DEPTH, CountMinSketch, Header
@@ -12,9 +12,9 @@ from redraft.rdb.module_items import ItemReader, string, unsigned
 _INCREMENTS = b"for at = 1, #ARGV, 2 do redis.call('CMS.INCRBY', KEYS[1], ARGV[at], ARGV[at + 1]) end"
 
 
-def with_silent_increments(calls: list[list[bytes]], _on_inexact: Callable[[str], None]) -> list[list[bytes]]:
+def silent_increments(argv: list[bytes]) -> list[list[bytes]]:
     """Convert CMS.INCRBY to a script that discards the replies, so that an overflow is no error at a Redis replica."""
-    return [[b"EVAL", _INCREMENTS, b"1", *argv[1:]] if argv[0] == b"CMS.INCRBY" else argv for argv in calls]
+    return [[b"EVAL", _INCREMENTS, b"1", *argv[1:]]]
 
 
 class CountMinContent(ValueContent):

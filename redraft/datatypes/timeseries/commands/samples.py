@@ -27,6 +27,7 @@ from redraft.datatypes.timeseries.commands.arguments import Options
 from redraft.datatypes.timeseries.commands.definitions import LABELS, POLICIES, SETTINGS
 from redraft.datatypes.timeseries.compaction import Changes
 from redraft.datatypes.timeseries.errors import PREFIX, WRONG_TYPE, failure
+from redraft.datatypes.timeseries.rules import NO_TIME
 from redraft.datatypes.timeseries.series import Header, Policy, Series
 from redraft.errors import CommandError
 
@@ -56,6 +57,18 @@ def _record(context: Context, call: list[bytes], changes: Changes | None) -> Non
         context.add_effect(*linking.step(call[1], call[0].upper(), *call[2:]), needs=MODULES | TRANSLATION)
 
 
+def record_inexact(context: Context, key: bytes) -> None:
+    """Record that a Redis replica needs a full copy after the write that follows."""
+    context.add_effect(*linking.step(key, linking.INEXACT), needs=MODULES | TRANSLATION)
+
+
+def _before_rewrite(context: Context, key: bytes, header: Header) -> None:
+    """Call this before existing samples change. If that is the first write that a rule sees, Redis adds their bucket to
+    the next one."""
+    if context.effects is not None and any(rule.open_ms == NO_TIME for rule in header.rules):
+        record_inexact(context, key)
+
+
 def _store(
     context: Context, key: bytes, series: Series, sample: Sample, policy: Policy | None, changes: Changes | None
 ) -> int | None:
@@ -83,6 +96,8 @@ def _store(
     if header.rules and changes is None and compaction.changes_destinations(header, time_ms):
         raise CommandError(NEEDS_LINKS)
     context.db.begin_change(key, series)
+    if not is_append:
+        _before_rewrite(context, key, header)
     series.put(time_ms, value)
     if header.rules:
         if is_append:
@@ -168,6 +183,7 @@ def _delete(context: Context, argv: list[bytes], changes: Changes | None) -> Rep
     if header.rules and changes is None:
         raise CommandError(NEEDS_LINKS)
     context.db.begin_change(key, series)
+    _before_rewrite(context, key, header)
     count = series.delete(from_ms, to_ms)
     if changes is not None:
         changes += compaction.on_deleted(series, from_ms, to_ms)

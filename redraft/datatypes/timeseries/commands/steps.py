@@ -21,7 +21,7 @@ from redraft.commands.links import Links
 from redraft.datatypes.timeseries import chunks, linking
 from redraft.datatypes.timeseries.chunks import RAW, Samples, canonical
 from redraft.datatypes.timeseries.commands.access import existing, internal_command, series_command
-from redraft.datatypes.timeseries.commands.samples import WRITES
+from redraft.datatypes.timeseries.commands.samples import WRITES, record_inexact
 from redraft.datatypes.timeseries.compaction import Changes
 from redraft.datatypes.timeseries.rdb_form import LOAD
 from redraft.datatypes.timeseries.rules import BY_WORD, Rule
@@ -68,7 +68,7 @@ def execute_step(context: Context, argv: list[bytes]) -> Reply:
             fingerprints = [b"%d" % linking.fingerprint(change) for change in changes]
             context.add_effect(*linking.step(key, linking.CAUSED, *fingerprints), needs=MODULES | TRANSLATION)
         return [linking.fingerprint(argv), reply, changes]
-    if operation == linking.CAUSED:
+    if operation in (linking.CAUSED, linking.INEXACT):
         return [linking.fingerprint(argv), 0]
     if operation not in _OPERATIONS:
         raise CommandError(SYNTAX)
@@ -184,8 +184,7 @@ def load_samples(context: Context, argv: list[bytes]) -> Reply:
         series.append(raw)
         series.header.update_rules()
         series.header.rules = tuple(replace(rule, before_last=None) for rule in series.header.rules)
+        if series.header.rules:  # a Redis replica's rules would see the samples
+            record_inexact(context, key)
         context.add_effect(b"REDRAFT", LOAD, key, raw, needs=MODULES | TRANSLATION)
-        if series.header.rules:  # tells `replica_order` that a Redis replica's rules would see the samples
-            links = series.header.source, series.header.rules
-            context.add_effect(*linking.link_call(key, links), needs=MODULES | TRANSLATION)
     return len(times) - start

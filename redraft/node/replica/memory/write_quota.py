@@ -18,7 +18,15 @@ import enum
 from collections.abc import Iterable
 
 from redraft.commands import errors
-from redraft.commands.command import UNCHECKED_PAGED_BYTES, Basis, Command, Kind, RefusedWriteError
+from redraft.commands.command import (
+    ALLOCATES_LITTLE,
+    UNCHECKED_PAGED_BYTES,
+    Basis,
+    Command,
+    Growth,
+    Kind,
+    RefusedWriteError,
+)
 from redraft.commands.context import Context
 from redraft.commands.growth import LINKS
 from redraft.commands.lock_keys import keys_of
@@ -51,11 +59,16 @@ class Verdict(enum.Enum):
     """Like `TRY`, and some may have to follow links (`commands.links`)."""
 
 
-def _needs_speculation(basis: Basis, *, relocates: bool, copies: bool) -> bool:
+def _needs_speculation(basis: Basis, *, relocates: bool, replaces_keys: bool) -> bool:
     """Whether the applied state is no basis for an estimate, given what the unapplied writes do."""
     if basis is Basis.PARAMETERS:
-        return relocates or copies
+        return replaces_keys
     return basis is Basis.KEYSPACE or (basis is Basis.SOURCES and relocates)
+
+
+def _may_replace_key(growth: Growth | None) -> bool:
+    """Whether a write may move, copy or create a value whose later growth matters."""
+    return growth is not None and (growth.replaces_key or growth.basis not in ALLOCATES_LITTLE)
 
 
 class WriteQuota:
@@ -77,14 +90,14 @@ class WriteQuota:
         earlier_paged = 0
         earlier_possible = 0
         relocates = False
-        copies = False
+        replaces_keys = False
         redirects = False
         for unapplied in self._shard.unapplied():
             inflow += unapplied.inflow_bytes + unapplied.logged_bytes * MAX_GROWTH
             earlier_paged += unapplied.paged_bytes
             earlier_possible += unapplied.possible_bytes
             relocates = relocates or unapplied.relocates
-            copies = copies or unapplied.copies
+            replaces_keys = replaces_keys or unapplied.replaces_keys
             redirects = redirects or unapplied.redirects
         size = 0
         added = 0
@@ -92,7 +105,7 @@ class WriteQuota:
         possible = 0
         is_known = True
         is_relocating = False
-        is_copying = False
+        is_replacing = False
         is_redirecting = False
         follows_links = False
         has_script = False
@@ -111,19 +124,18 @@ class WriteQuota:
             elif command.is_speculative or (growth is not None and growth.redirects):
                 redirects = True
                 is_redirecting = True
+            if command.is_speculative or (growth is not None and growth.replaces_key):
+                replaces_keys = is_replacing = True
             if command.is_speculative or (growth is not None and growth.basis is Basis.RELOCATION):
                 relocates = True
                 is_relocating = True
             elif growth is None or (growth.applies is not None and not growth.applies(argv)):
                 inflow += sum(map(len, argv)) * MAX_GROWTH
-            elif growth.basis is Basis.RARE and (relocates or copies):
+            elif growth.basis is Basis.RARE and replaces_keys:
                 possible += growth.max_bytes(argv)
-            elif _needs_speculation(growth.basis, relocates=relocates, copies=copies):
+            elif _needs_speculation(growth.basis, relocates=relocates, replaces_keys=replaces_keys):
                 is_known = False
             else:
-                if growth.basis is Basis.SOURCES:
-                    copies = True
-                    is_copying = True
                 try:
                     own = growth.stored_bytes(self._context(database), argv)
                     if relocates:  # the target may be gone by then
@@ -132,22 +144,21 @@ class WriteQuota:
                 except RefusedWriteError as error:
                     own = error.size_bytes
                     is_known = False
-                    relocates = True
-                    is_relocating = True
+                    replaces_keys = is_replacing = True
                 size += own + inflow + added if growth.basis is Basis.SOURCES else own
                 added += own
         fits = not size or batch.reserved_bytes + size <= UNCHECKED_BYTES or self._fits(size)
         # Small writes often share pages, so their sum only makes them wait, or has their transaction measured.
         if fits and paged and (together := paged + may_wait * earlier_paged) > UNCHECKED_PAGED_BYTES:
             fits = size + together <= self._limits.write_limit_bytes()
-        if fits and possible:
-            fits = self._fits(size + possible + earlier_possible)
+        if fits and is_known and possible:  # waiting would cost a commit for every few of these writes
+            is_known = self._fits(size + possible + earlier_possible)
         if may_wait and not fits:
             return Verdict.WAIT
         batch.paged_bytes += paged
         batch.redirects = batch.redirects or is_redirecting
         batch.relocates = batch.relocates or is_relocating
-        batch.copies = batch.copies or is_copying
+        batch.replaces_keys = batch.replaces_keys or is_replacing
         batch.inflow_bytes += added
         if self._settings.maxmemory:
             self._memory_quota.remaining_bytes -= added // MAX_GROWTH
@@ -195,14 +206,14 @@ class WriteQuota:
         return self._pages_fit(speculated, direct) and self._rare_growth_is_small(speculated, direct)
 
     def _rare_growth_is_small(self, speculated: list[Call], direct: list[Call]) -> bool:
-        is_known = not any(command.growth for command, _, _ in speculated)
+        is_known = not any(_may_replace_key(command.growth) for command, _, _ in speculated)
         size = 0
         for command, argv, database in direct:
             if (growth := command.growth) is None:
                 continue
             if growth.basis is Basis.RARE:
                 size += self._estimate(command, argv, database) if is_known else growth.max_bytes(argv)
-            is_known = is_known and growth.basis is not Basis.RELOCATION
+            is_known = is_known and not growth.replaces_key
         return size <= UNCHECKED_BYTES
 
     def _pages_fit(self, speculated: list[Call], direct: list[Call]) -> bool:
