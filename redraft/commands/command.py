@@ -157,7 +157,7 @@ class Basis(enum.Enum):
 
 
 ALLOCATES_LITTLE = (Basis.RELOCATION, Basis.LINKS, Basis.RARE)
-"""Writes with these are executed and coordinated like those without a growth. Only their admission differs."""
+"""The bases whose writes are executed and coordinated like those without a growth. Only their admission differs."""
 UNCHECKED_PAGED_BYTES = 8 << 20
 """A write may always hold this much of paged values, since a full node must accept the removals that free memory."""
 

@@ -35,7 +35,7 @@ TOO_MANY_EFFECTS = "OOM the script writes more than fits in one log entry: write
 
 
 _UPPER_BOUNDS = Basis.PARAMETERS, Basis.RARE
-"""Most writes with these allocate far less than their estimates."""
+"""The bases of the estimates that are far above what most writes allocate."""
 
 
 class _Bound(NamedTuple):
@@ -139,20 +139,18 @@ class SpeculationMeter:
                 self._batch.note_links(links.gives_links(context, argv))
 
     def _charge_estimate(self, context: Context, growth: Growth, argv: list[bytes]) -> None:
+        if self._bound is not None:  # first, because this write may move the value to another key
+            self._refund_unused(self._bound)
         size = growth.bytes_for(context, argv)
+        self.charge_bytes(size)
         if size and growth.basis in _UPPER_BOUNDS:
-            self._refund_unused()
-            self.charge_bytes(size)
             self._bound = _Bound(context.db, argv[1], _size_of(context.db, argv[1]), size)
-        else:
-            self.charge_bytes(size)
 
-    def _refund_unused(self) -> None:
+    def _refund_unused(self, bound: _Bound) -> None:
         """Take back what the last write with an upper bound has not allocated."""
-        if (bound := self._bound) is not None:
-            grown_bytes = max(0, _size_of(bound.database, bound.key) - bound.old_bytes)
-            self._grown_bytes -= max(0, bound.charged_bytes - grown_bytes)
-            self._bound = None
+        grown_bytes = max(0, _size_of(bound.database, bound.key) - bound.old_bytes)
+        self._grown_bytes -= max(0, bound.charged_bytes - grown_bytes)
+        self._bound = None
 
     def charge_bytes(self, size: int) -> None:
         """Account for memory that is about to be allocated. Raises CommandError."""

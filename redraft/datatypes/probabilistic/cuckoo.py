@@ -18,6 +18,7 @@ from redraft.values.composite import Composite
 MAX_LAYERS = 1024
 """Each lookup visits all layers. Only one command with very many copies of an item gets near this."""
 SMALL_LAYER_BYTES = 16 << 10
+"""A filter whose next layer is at most this large, and no larger than its last, does not grow steeply."""
 LAYER_BYTES = 128
 """The memory of a `Layer`."""
 
@@ -106,13 +107,38 @@ class CuckooFilter(Composite[Header]):
         """About what some more items may allocate in new layers. Unless `is_exact`, other items may come first. While
         the filter is at most half full, only repeated items are likely to need a layer."""
         header = self.header
-        next_bytes = self.layer_bytes(header.layers[-1]) * header.expansion
-        copies = max(Counter(items).values()) if len(items) > header.bucket_size else 1
-        if copies > header.bucket_size:  # the other items then go to the layers that these have added
-            next_bytes = copies * next_bytes if header.expansion <= 1 else blocks.MAX_BYTES
-        elif 2 * (header.count + len(items)) <= self.size_bytes and (is_exact or not self.grows_steeply):
+        layers = self._layers_for_copies(items, is_exact=is_exact) if len(items) > header.bucket_size else 0
+        has_room = 2 * (header.count + len(items)) <= self.size_bytes
+        if not layers and has_room and (is_exact or not self.grows_steeply):
             return 0
-        return min(next_bytes, len(items) * blocks.BLOCK_BYTES)
+        # The other items go to the layers that the copies have added, and each can allocate a block there.
+        return min(self._next_layers_bytes(max(1, layers)), len(items) * blocks.BLOCK_BYTES)
+
+    def _layers_for_copies(self, items: list[bytes], *, is_exact: bool) -> int:
+        """The most layers that the copies of one item can add. Each layer has at least one bucket for them."""
+        bucket_size = self.header.bucket_size
+        repeated = [(item, copies) for item, copies in Counter(items).items() if copies > bucket_size]
+        surplus = [copies - (self._free_slots(probe_of(item)) if is_exact else 0) for item, copies in repeated]
+        return -(-max([0, *surplus]) // bucket_size)
+
+    def _free_slots(self, probe: Probe) -> int:
+        """The number of free slots in an item's buckets."""
+        header = self.header
+        buckets = {(layer, number % layer.bucket_count) for layer in header.layers for number in probe.hashes}
+        if not header.count:  # a planned filter has no blocks to read
+            return len(buckets) * header.bucket_size
+        return sum([self._bucket(layer, number)[1].count(0) for layer, number in buckets])
+
+    def _next_layers_bytes(self, count: int) -> int:
+        """The size of the next `count` layers, as far as the filter can grow."""
+        total_bytes = 0
+        layer_bytes = self.layer_bytes(self.header.layers[-1])
+        for _ in range(min(count, MAX_LAYERS)):
+            layer_bytes *= self.header.expansion
+            if total_bytes + layer_bytes > blocks.MAX_BYTES:
+                break
+            total_bytes += layer_bytes
+        return total_bytes
 
     def append_layer(self, bucket_count: int, *, is_allocated: bool = True) -> None:
         """Add an empty layer."""

@@ -20,7 +20,7 @@ from redraft.values import codec
 
 
 def arranged(calls: Calls, on_inexact: Callable[[str], None]) -> Calls:
-    """Implements `DataType.for_redis`."""
+    """Implements `DataType.order_for_redis`."""
     if _stores_linked_series(calls):
         on_inexact("a time series with a rule was restored, or renamed to another shard")
     if any(argv[:2] == [b"REDRAFT", linking.STEP] and argv[3] == linking.INEXACT for argv in calls):
@@ -37,10 +37,10 @@ def arranged(calls: Calls, on_inexact: Callable[[str], None]) -> Calls:
 
 def _may_end_former_link_later(calls: Calls) -> bool:
     """Whether a step relies on the end of a link, and precedes an effect that may be the one that ended it. Redis would
-    then refuse a new rule, or still follow the old one. No TS command among the effects ends a link."""
+    then refuse a new rule, or still follow the old one."""
     former_keys: set[bytes] = set()
     for argv in calls:
-        if former_keys and not argv[0].upper().startswith(b"TS.") and not former_keys.isdisjoint(keys_of_effect(argv)):
+        if former_keys and _may_end_link(argv) and not former_keys.isdisjoint(keys_of_effect(argv)):
             return True
         match argv:
             case [b"REDRAFT", linking.STEP, _, linking.SET_SOURCE, _, *keys]:
@@ -48,6 +48,17 @@ def _may_end_former_link_later(calls: Calls) -> bool:
             case [b"REDRAFT", linking.STEP, _, linking.FORGET_RULE, destination]:
                 former_keys.add(destination)
     return False
+
+
+def _may_end_link(argv: list[bytes]) -> bool:
+    """Whether an effect may end a link of its keys. The TS commands that do are recorded as steps."""
+    match argv:
+        case [b"REDRAFT", linking.STEP, _, linking.SET_SOURCE, *sources]:
+            return not sources
+        case [b"REDRAFT", linking.STEP, _, operation, *_]:
+            keeps_links = operation in (linking.ADD_RULE, linking.CAUSED, linking.INEXACT, *linking.COMPACTIONS)
+            return not (keeps_links or operation.startswith(b"TS."))
+    return not argv[0].upper().startswith(b"TS.")
 
 
 def _stores_linked_series(calls: Calls) -> bool:

@@ -275,6 +275,24 @@ def test_copies_of_an_item_do_not_let_other_items_fill_many_layers_unchecked(for
     assert world.node.shards[0].shard.keyspace.memory_bytes() < 24 << 20
 
 
+@pytest.mark.slow(quick_cases=1)
+@pytest.mark.parametrize(
+    ("command", "expansion", "copies"), [("CF.INSERTNX", 1, 20), ("CF.INSERTNX", 2, 3), ("CF.INSERT", 2, 3)]
+)
+def test_copies_that_need_no_layer_do_not_get_a_large_insertion_refused(command, expansion, copies):
+    client = World(memory_capacity=64 << 20).connect()
+    client.pipeline(f"CF.RESERVE k 4194304 EXPANSION {expansion}", "CF.ADD k first")
+    assert len(client(command, "k", "ITEMS", *["copy"] * copies, *map(str, range(20_000)))) == 20_000 + copies
+
+
+def test_a_script_is_charged_for_a_filter_that_it_has_renamed():
+    world = World(memory_capacity=64 << 20)
+    insert = "redis.call('CF.INSERT', 'k', 'CAPACITY', 2097152, 'ITEMS', 1)"
+    script = f"for i = 1, 99 do {insert} redis.call('RENAME', 'k', i) end"
+    assert "OOM" in repr(world.connect()("EVAL", script, 0))
+    assert world.node.shards[0].shard.keyspace.memory_bytes() < 16 << 20
+
+
 @pytest.mark.parametrize("other", ["LMOVE a b LEFT LEFT", "EVAL redis.call('INCR','n') 0"])
 def test_additions_between_moves_or_scripts_share_a_log_entry(other):
     world = World(maxmemory=32 << 20)

@@ -107,6 +107,23 @@ def test_a_change_of_old_samples_needs_a_full_copy_only_as_the_first_write_of_a_
     assert bool(reasons) == is_first
 
 
+@pytest.mark.parametrize(
+    ("before", "lines"),
+    [
+        ([], ["TS.ADD s 1 1", "TS.ADD s 20 1", "TS.DEL s 500 600"]),
+        (["TS.ADD s 1001 1", "DEL d", "TS.CREATE d"], ["TS.ADD s 1020 1", "TS.CREATERULE s d AGGREGATION sum 10"]),
+    ],
+)
+def test_a_backfill_and_a_recreated_rule_need_no_full_copy(before, lines):
+    world, reasons = World(), []
+    client = world.connect()
+    client.pipeline("TS.ADD s 1000 1", "TS.CREATE d", "TS.CREATERULE s d AGGREGATION sum 10", *before)
+    recorded = record(world)
+    assert not any(isinstance(reply, Exception) for reply in client.pipeline(*lines))
+    arranged(unpack_calls(drain(recorded)), reasons.append)
+    assert not reasons
+
+
 @pytest.mark.parametrize(("text", "is_exact"), [("DEL d; FORGET", True), ("FORGET; DEL d", False)])
 def test_a_rule_that_is_forgotten_before_its_end_needs_a_full_copy(text, is_exact):
     reasons = []
@@ -184,6 +201,11 @@ def test_a_replica_of_several_shards_keeps_the_rules_of_transactions_and_renamed
             for line in "MULTI", *(f"TS.{line}" for line in lines), "EXEC":
                 ours(*line.replace("#", str(number)).split())
         assert_equal([f"d{number}" for number in range(12, 20)])
+        for number, aggregator in enumerate(["sum", "avg", "max", "count", "last"], 20):  # a backfill for a new rule
+            lines = ["ADD s# 1000 1", "CREATE d#", f"CREATERULE s# d# AGGREGATION {aggregator} 10", "ADD s# 1 2"]
+            for line in *lines, "ADD s# 20 3", "DEL s# 500 600", "ADD s# 1001 4", "ADD s# 1011 5", "ADD s# 1021 6":
+                ours(*f"TS.{line}".replace("#", str(number)).split())
+        assert_equal([f"d{number}" for number in range(20, 25)])
         assert b"sync_full:1\r" in ours("INFO", "stats")
         for key in "s12", "d13":
             ours("RESTORE", key, 0, ours("DUMP", key), "REPLACE")

@@ -108,12 +108,15 @@ def creates_filter(
     return Growth(Basis.TARGET, lambda context, argv: _created_bytes(context, argv, _checked(planned, argv)), applies)
 
 
-def inserts_items(cls: type[AnyFilter], planned: Callable[[list[bytes]], AnyFilter | None]) -> Growth:
+def inserts_items(
+    cls: type[AnyFilter], planned: Callable[[list[bytes]], AnyFilter | None], *, skips_copies: bool = False
+) -> Growth:
     """The growth of a write that adds items to a filter. `planned` returns the filter that a call may create, without
-    its blocks."""
+    its blocks. With `skips_copies`, the write adds a repeated item once."""
 
     def estimate(context: Context, argv: list[bytes]) -> int:
-        new, items = _checked(planned, argv), argv[2:]
+        new = _checked(planned, argv)
+        items = list(dict.fromkeys(argv[2:])) if skips_copies else argv[2:]
         if isinstance(found := context.get(argv[1]), cls):
             size_bytes = _allocated_bytes(context, found, items)
             if new is None or context.writes:

@@ -175,17 +175,23 @@ def _inserted_plan(argv: list[bytes]) -> CuckooFilter | None:
 
 _INSERTS = {
     "syntax": "key [CAPACITY capacity:integer] [NOCREATE] ITEMS item...", "complexity": _PER_ADDITION,
-    "growth": access.inserts_items(CuckooFilter, _inserted_plan), "page_growth": _MOVES_FINGERPRINTS,
+    "page_growth": _MOVES_FINGERPRINTS,
 }  # fmt: skip
 
 
-@_group.write("CF.INSERT", -4, "denyoom", summary="Add items to a cuckoo filter", **_INSERTS)
+@_group.write(
+    "CF.INSERT", -4, "denyoom", summary="Add items to a cuckoo filter",
+    growth=access.inserts_items(CuckooFilter, _inserted_plan), **_INSERTS,
+)  # fmt: skip
 def insert(context: Context, argv: list[bytes]) -> Reply:
     outcomes = _add_all(context, argv, *_inserted(argv))
     return ByProtocol(outcomes, [outcome == ADDED for outcome in outcomes])
 
 
-@_group.write("CF.INSERTNX", -4, "denyoom", summary="Add those items that a cuckoo filter does not have", **_INSERTS)
+@_group.write(
+    "CF.INSERTNX", -4, "denyoom", summary="Add those items that a cuckoo filter does not have",
+    growth=access.inserts_items(CuckooFilter, _inserted_plan, skips_copies=True), **_INSERTS,
+)  # fmt: skip
 def insert_new(context: Context, argv: list[bytes]) -> Reply:
     return _add_all(context, argv, *_inserted(argv))
 

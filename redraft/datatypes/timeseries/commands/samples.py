@@ -62,10 +62,12 @@ def record_inexact(context: Context, key: bytes) -> None:
     context.add_effect(*linking.step(key, linking.INEXACT), needs=MODULES | TRANSLATION)
 
 
-def _before_rewrite(context: Context, key: bytes, header: Header) -> None:
-    """Call this before existing samples change. If that is the first write that a rule sees, Redis adds their bucket to
-    the next one."""
-    if context.effects is not None and any(rule.open_ms == NO_TIME for rule in header.rules):
+def _before_rewrite(context: Context, key: bytes, header: Header, time_ms: int) -> None:
+    """Call this before any write but an append, with the latest time that it affects. If that is a rule's first write
+    to the latest bucket, Redis adds the bucket's samples to the next one."""
+    if context.effects is None or (last := header.last()) is None:
+        return
+    if any(rule.open_ms == NO_TIME and time_ms >= rule.start_of(last[0]) for rule in header.rules):
         record_inexact(context, key)
 
 
@@ -97,7 +99,7 @@ def _store(
         raise CommandError(NEEDS_LINKS)
     context.db.begin_change(key, series)
     if not is_append:
-        _before_rewrite(context, key, header)
+        _before_rewrite(context, key, header, time_ms)
     series.put(time_ms, value)
     if header.rules:
         if is_append:
@@ -183,7 +185,7 @@ def _delete(context: Context, argv: list[bytes], changes: Changes | None) -> Rep
     if header.rules and changes is None:
         raise CommandError(NEEDS_LINKS)
     context.db.begin_change(key, series)
-    _before_rewrite(context, key, header)
+    _before_rewrite(context, key, header, to_ms)
     count = series.delete(from_ms, to_ms)
     if changes is not None:
         changes += compaction.on_deleted(series, from_ms, to_ms)
