@@ -89,6 +89,7 @@ def test_every_alert_has_a_fault_that_tests_it() -> None:
     assert {*re.findall(r"alert: (\w+)", RULES.read_text())} == FAULTS.keys()
 
 
+@pytest.mark.slow(quick_cases=1)
 @needs_promtool
 @pytest.mark.parametrize(
     ("common", "healthy", "faulty"),

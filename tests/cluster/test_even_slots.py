@@ -51,6 +51,7 @@ def test_slot_counts_are_balanced_on_request_or_when_keys_are_few() -> None:
     assert step == SlotPlan(((4096, 8191),), GroupId(1), GroupId(2), 3 * 4096)
 
 
+@pytest.mark.slow(quick_cases=9)
 @pytest.mark.parametrize("seed", range(20))
 def test_key_counts_are_balanced_with_minimal_movement(seed: int) -> None:
     random = Random(seed)

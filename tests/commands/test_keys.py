@@ -158,6 +158,7 @@ LOSSES = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow(quick_cases=6)
 @pytest.mark.parametrize("line", LOSSES)
 def test_a_discarded_large_collection_is_freed_incrementally(shell: Shell, line: str) -> None:
     large = crowded(shell)

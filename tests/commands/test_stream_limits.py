@@ -48,6 +48,7 @@ def test_streams_are_read_in_order_until_a_limit_is_reached(read: str, options: 
     assert [len(entries) for _, entries in filled().run(READS[read].format(options))] == counts
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("read", READS)
 def test_a_limited_read_equals_reads_of_each_stream_with_a_count(read: str) -> None:
     for max_bytes in range(1, 600, 23):

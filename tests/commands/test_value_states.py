@@ -66,7 +66,7 @@ def assert_same_replies(commands: Iterable[Sequence[bytes]]) -> list[bytes | Non
     return replies
 
 
-@pytest.mark.slow(quick_cases=4)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("family", [*FAMILIES, "plain"])
 @given(data=st.data())
 @settings(max_examples=tries(3), deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))

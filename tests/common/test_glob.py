@@ -132,6 +132,7 @@ def test_any_byte_string_compiles(seed: int) -> None:
         glob.matcher(pattern)(pattern)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("seed", range(4))
 def test_stars_match_the_recursive_reference(seed: int) -> None:
     def plain(pattern: bytes, text: bytes) -> bool:

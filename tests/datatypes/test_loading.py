@@ -32,7 +32,7 @@ def test_values_can_be_decoded_without_the_commands():
     assert "redraft.commands.table" not in modules_after_decoding("redraft.datatypes")
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "tool", ["image_dump", "import_data", "export_data", "backup", "restore", "repair", "recover", "standby"]
 )
@@ -40,6 +40,7 @@ def test_a_tool_that_reads_values_has_the_types_and_their_commands(tool):
     assert "redraft.datatypes.json.commands" in modules_after_decoding(f"redraft.cli.commands.{tool}")
 
 
+@pytest.mark.slow
 def test_the_archiver_knows_every_logged_command_without_loading_a_node():
     program = """
 import sys

@@ -49,6 +49,7 @@ def run(program: str, server: Server, *arguments: str, stdin: bytes = b"") -> st
 # redis-cli.
 
 
+@pytest.mark.slow
 @needs_cli
 def test_redis_cli_pipe_loads_everything(server: Server) -> None:
     count = 20_000
@@ -189,6 +190,7 @@ def test_redis_py_pipelines_and_transactions_work(server: Server, protocol: int)
     assert client.get("a") == "10"
 
 
+@pytest.mark.slow
 def test_concurrent_redis_py_clients_lose_no_increments(server: Server) -> None:
     each, clients = 200, 8
 

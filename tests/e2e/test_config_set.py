@@ -59,6 +59,7 @@ def test_bind_addresses_can_be_changed(server: Server) -> None:
     assert refuses(port)
 
 
+@pytest.mark.slow
 def test_the_tls_port_can_be_enabled_and_disabled(start: Callable[..., Server], tmp_path: Path) -> None:
     authority, port = Authority(tmp_path), free_port()
     server = start(*authority.options())
@@ -71,6 +72,7 @@ def test_the_tls_port_can_be_enabled_and_disabled(start: Callable[..., Server], 
     assert client("PING") == b"PONG"
 
 
+@pytest.mark.slow
 def test_every_option_accepts_its_current_value(server: Server) -> None:
     client = Connection(server.port)
     reported = client("CONFIG", "GET", "*")
@@ -93,6 +95,7 @@ REDIS_FIXES = {
 """Options that are also immutable in Redis 7.0, even if the value is unchanged."""
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("by_file", [True, False])
 def test_an_ignored_option_logs_one_line_at_startup(
     start: Callable[..., Server], tmp_path: Path, *, by_file: bool

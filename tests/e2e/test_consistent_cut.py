@@ -103,6 +103,7 @@ def test_exports_and_archived_times_under_load_have_whole_transactions(node, add
     eventually(lambda: not copies(node))
 
 
+@pytest.mark.slow
 def test_a_missed_cut_is_repeated(address, write, tmp_path, monkeypatch):
     arguments, calls = PinnedCut.arguments, count()
     monkeypatch.setattr(
@@ -133,6 +134,7 @@ def test_an_import_rewrites_cross_shard_commands_for_an_older_target(node, addre
     assert [node.client().lrange(key, 0, -1) for key in (A, B, C)] == [[b"1"], [], [b"2"]]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("max_bytes", [change_queue.MAX_JOINED_BYTES, 10], ids=["batched", "oversized"])
 def test_an_import_replays_cross_shard_commands_unchanged(node, address, tmp_path, monkeypatch, max_bytes):
     monkeypatch.setattr(change_queue, "MAX_JOINED_BYTES", max_bytes)

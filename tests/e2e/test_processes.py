@@ -140,6 +140,7 @@ def test_processes_with_a_password_become_ready_once_they_know_the_leaders(start
     assert "shard 1: node" in server.output.partition("ready; try")[0]
 
 
+@pytest.mark.slow
 def test_a_port_shared_by_another_server_is_rejected(start: Boot) -> None:
     """Otherwise clients would reach either of two data sets at random."""
     port = free_port(4)
@@ -177,6 +178,7 @@ def test_the_processes_of_two_machines_are_one_cluster(start: Boot) -> None:
     assert [shard["replicas"] for shard in shards] == [[1, 2], [3, 4]] * 2
 
 
+@pytest.mark.slow
 def test_existing_single_node_data_is_not_ignored(start: Boot) -> None:
     server = start("data").wait_ready()
     assert server.stop() == 0

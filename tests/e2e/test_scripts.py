@@ -29,6 +29,7 @@ def wait_busy(connection: Connection) -> ReplyError:
             return reply
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("call", ["EVAL", "EVAL_RO"])
 def test_an_endless_script_can_be_killed(server: Server, call: str) -> None:
     answers = []
@@ -44,6 +45,7 @@ def test_an_endless_script_can_be_killed(server: Server, call: str) -> None:
     assert str(other("SCRIPT", "KILL")).startswith("NOTBUSY ")
 
 
+@pytest.mark.slow
 def test_a_slow_read_only_script_that_had_to_wait_gets_its_reply(server: Server) -> None:
     caller, other = Connection(server.port), Connection(server.port)
     caller.send(b"SET k v\r\nINFO keyspace\r\nEVAL_RO '%b' 0\r\n" % ENDLESS.encode())  # INFO waits for the write

@@ -63,6 +63,7 @@ def test_a_restore_reports_the_position(lost_source, tmp_path, location, options
     assert_at_position(lost_source, restored["until"])
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("options", [(), ("--dry-run",)])
 def test_a_point_in_time_restore_reports_the_position_at_that_time(lost_source, tmp_path, options):
     restore = "restore", "--from", lost_source.path / "archive", *options

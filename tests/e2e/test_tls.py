@@ -124,6 +124,7 @@ def test_redis_py_sends_and_receives_megabyte_values(start: Callable[..., Server
         assert pipe.execute() == [True] * len(values) + list(values.values()) * 2
 
 
+@pytest.mark.slow
 def test_a_large_pipeline_sent_before_reading_does_not_deadlock(
     start: Callable[..., Server], authority: Authority
 ) -> None:
@@ -154,6 +155,7 @@ def test_a_pipeline_of_many_small_commands_works(start: Callable[..., Server], a
         assert pipe.execute() == list(range(1, 20_001))
 
 
+@pytest.mark.slow
 def test_tls_and_plaintext_ports_work_together(start: Callable[..., Server], authority: Authority) -> None:
     server = start("--port", str(free_port()), "--tls-auth-clients", "no")
     server.wait_printed("Ready to accept TLS connections")
@@ -173,6 +175,7 @@ def test_port_0_leaves_only_the_tls_port(start: Callable[..., Server], authority
     assert f"tcp_port:{server.tls_port}" in redis_cli(server, authority, "INFO", "server")
 
 
+@pytest.mark.slow
 def test_a_plaintext_client_is_disconnected_without_log_noise(
     start: Callable[..., Server], authority: Authority
 ) -> None:
@@ -213,6 +216,7 @@ def client_hello() -> bytes:
     return outgoing.read()
 
 
+@pytest.mark.slow
 def test_tls_protocols_and_ciphers(start: Callable[..., Server], authority: Authority) -> None:
     server = start(
         "--tls-auth-clients", "no", "--tls-protocols", "TLSv1.2", "--tls-ciphers", "ECDHE-ECDSA-AES128-GCM-SHA256"

@@ -51,7 +51,7 @@ def assert_references_are_found(stream: Stream, number: int) -> None:
     assert holders <= set(stream.groups.maybe_pending(number, number))
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(tries(3)))
 @pytest.mark.parametrize("paged_value_bytes", [1, 1 << 30])
 @pytest.mark.parametrize("kind", WRITES)

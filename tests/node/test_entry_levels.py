@@ -90,7 +90,7 @@ CALLS = {
 each_form = pytest.mark.parametrize("calls", CALLS.values(), ids=CALLS)
 
 
-@pytest.mark.slow(quick_cases=2)
+@pytest.mark.slow(quick_cases=1)
 @each_form
 def test_a_lagging_leader_uses_the_level_of_the_clients_node(calls: list[str]) -> None:
     fleet = Fleet()

@@ -28,6 +28,7 @@ def let_expire(fleet, send, key):
         world.clock.ns += 10_000_000
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_no_route_reads_an_expired_key(layout):
     fleet, node = cluster(layout)
@@ -39,6 +40,7 @@ def test_no_route_reads_an_expired_key(layout):
             assert route(send, [call]) == [("*", [None])], (route, call)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_a_write_on_any_route_breaks_a_watch(layout):
     fleet, node = cluster(layout)
@@ -50,6 +52,7 @@ def test_a_write_on_any_route_breaks_a_watch(layout):
             assert watcher.send(lines("MULTI", "EXEC"))[1] == ("*", b"-1"), (route, write)
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_the_scripts_of_a_transaction_share_their_time(layout):
     send, seen = FleetClient(*cluster(layout)).send, []

@@ -105,6 +105,7 @@ def test_one_client_sees_the_same_replies(server: Server, oracle: RedisServer, c
         theirs.close()
 
 
+@pytest.mark.slow(quick_cases=1)
 @given(turns=st.lists(st.tuples(st.integers(0, 2), sequence(6)), max_size=12))
 @same_examples
 def test_three_interleaved_clients_see_the_same_replies(

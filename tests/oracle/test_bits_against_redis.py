@@ -14,6 +14,7 @@ from support.processes import RedisServer, Server
 pytestmark = pytest.mark.redis_server
 
 
+@pytest.mark.slow(quick_cases=1)
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(60))
 @divided_examples
 def test_bit_commands_match_redis(server: Server, oracle: RedisServer, protocol: int, commands: list[Command]) -> None:

@@ -44,7 +44,7 @@ def commands(text):
     return [tuple(map(str.encode, shlex.split(line))) for line in text.split(";")]
 
 
-@pytest.mark.slow(quick_cases=7)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("case", CALLS)
 def test_replies_and_effects_match(each_server, oracle, case):
     calls = commands(CALLS[case])
@@ -63,7 +63,7 @@ def test_a_small_set_is_scanned_in_one_call(server, redis8):
     agree(server.port, redis8.port, 2, commands("SADD a w x y z; SSCAN a 0 COUNT 1"), {b"sscan": unordered_deeply})
 
 
-@pytest.mark.slow(quick_cases=4)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("case", WAKES)
 def test_a_blocked_command_gets_the_same_reply(each_server, oracle, case):
     before, (blocking,), after = map(commands, WAKES[case])

@@ -81,7 +81,7 @@ def senders(fleet: Fleet) -> list[Send]:
     ]
 
 
-@pytest.mark.slow(quick_cases=8)
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("arguments", SCANS)
 def test_an_iteration_returns_the_same_keys(valkey: Send, fleet: Fleet, arguments: str) -> None:
     expected = scan_all(arguments, valkey)
@@ -94,6 +94,7 @@ def test_an_iteration_returns_the_same_keys(valkey: Send, fleet: Fleet, argument
     assert sorted(client.replies()[0]) == expected
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_invalid_calls_get_the_same_errors(valkey: Send, fleet: Fleet) -> None:
     for send in senders(fleet):
         for arguments in INVALID:

@@ -94,7 +94,7 @@ mset a b c d | ping | nosuch a | get a b | lcs a b | smove a b c | bitop and a b
 """
 
 
-@pytest.mark.slow(quick_cases=11)
+@pytest.mark.slow(quick_cases=5)
 @pytest.mark.parametrize("line", [line.strip() for line in LINES.replace("\n", "|").split("|") if line.strip()])
 def test_command_key_extraction_matches_redis(server: Server, redis_server: RedisServer, line: str) -> None:
     ours, theirs = connections(server, redis_server)

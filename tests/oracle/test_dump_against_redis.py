@@ -119,7 +119,7 @@ def assert_values_move(ours: TypedConnection, theirs: TypedConnection, commands:
     assert what_is_at(theirs, b"again") == expected
 
 
-@pytest.mark.slow(quick_cases=7)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("commands", CASES.values(), ids=list(CASES))
 def test_a_value_moves_both_ways(server: Server, redis_server: RedisServer, commands: list[Command]) -> None:
     with both(server, redis_server) as (ours, theirs):
@@ -142,6 +142,7 @@ def making(content: Content) -> Command:
     raise AssertionError(content)
 
 
+@pytest.mark.slow
 @given(content=small_contents)
 @same_examples
 def test_any_value_moves_both_ways(server: Server, redis_server: RedisServer, content: Content) -> None:
@@ -149,6 +150,7 @@ def test_any_value_moves_both_ways(server: Server, redis_server: RedisServer, co
         assert_values_move(ours, theirs, [making(content)])
 
 
+@pytest.mark.slow
 @given(content=small_contents, packed=st.booleans())
 @same_examples
 def test_legacy_encodings_are_read_as_redis_reads_them(
@@ -213,6 +215,7 @@ def test_a_redis_stream_round_trips(server: Server, redis_server: RedisServer, c
         assert_stream_is_kept(ours, theirs)
 
 
+@pytest.mark.slow
 @given(content=stream_contents())
 @same_examples
 def test_any_restored_stream_matches_redis(server: Server, careful_redis: RedisServer, content: Content) -> None:
@@ -222,6 +225,7 @@ def test_any_restored_stream_matches_redis(server: Server, careful_redis: RedisS
         assert_stream_is_kept(ours, theirs)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("commands", STREAMS.values(), ids=list(STREAMS))
 def test_a_redraft_stream_restores_into_redis(
     server: Server, redis_server: RedisServer, commands: list[Command]
@@ -275,7 +279,7 @@ def default_limits(server: Server, redis_server: RedisServer) -> Iterator[None]:
             assert connection("DEBUG", "QUICKLIST-PACKED-THRESHOLD", "1gb") == OK
 
 
-@pytest.mark.slow(quick_cases=2)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.usefixtures("default_limits")
 @pytest.mark.parametrize("entries", [0, 1, 10])
 @pytest.mark.parametrize("size", [0, 1, 64])

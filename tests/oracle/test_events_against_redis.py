@@ -86,7 +86,7 @@ NEWER_EVENTS = """
 """.strip().replace("\n", "|").split("|")  # fmt: skip
 
 
-@pytest.mark.slow(quick_cases=2)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("before", ["DEL k", "SET k 1", "SADD k 1"])
 def test_overwrite_and_consumer_events_match_redis_8(each_server, redis8, before: str) -> None:
     groups = "XGROUP CREATE x g 0 MKSTREAM", "XGROUP CREATE y g 0 MKSTREAM", "XGROUP CREATECONSUMER x g old"
@@ -100,6 +100,7 @@ def test_overwrite_and_consumer_events_match_redis_8(each_server, redis8, before
         assert ours == theirs, line
 
 
+@pytest.mark.slow(quick_cases=1)
 @given(commands=of_one_family(60))
 @settings(same_examples, max_examples=tries(8))
 def test_keyspace_events_match_redis(

@@ -63,6 +63,7 @@ def test_replies_match_redis(each_server: Server, redis8: RedisServer, protocol:
     agree(each_server.port, redis8.port, protocol, commands, ALLOWANCES)
 
 
+@pytest.mark.slow(quick_cases=1)
 @given(commands=long_lists(valkey_command, 30, 60))
 @few_examples
 def test_key_conditions_match_valkey(each_server: Server, valkey9: RedisServer, commands: list[Command]) -> None:

@@ -20,6 +20,7 @@ from support.processes import Connection, RedisServer, Server
 pytestmark = pytest.mark.redis_server
 
 
+@pytest.mark.slow(quick_cases=1)
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(30))
 @divided_examples
 def test_hyperloglog_commands_match_redis(
@@ -28,6 +29,7 @@ def test_hyperloglog_commands_match_redis(
     agree(server.port, oracle.port, protocol, commands, {})
 
 
+@pytest.mark.slow(quick_cases=4)
 @pytest.mark.parametrize("end", [b"\x7f", b"?", b"\x41", b"\x80"])
 @pytest.mark.parametrize("opcodes", [250, 254, 255, 256])
 def test_a_value_with_a_truncated_opcode_is_updated_as_in_redis(

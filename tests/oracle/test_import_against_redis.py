@@ -137,6 +137,7 @@ def test_a_non_empty_target_is_written_only_on_request(server: Server, redis_ser
     assert everything(server.port) == everything(redis_server.port)
 
 
+@pytest.mark.slow
 def test_databases_and_keys_can_be_filtered_and_remapped(server: Server, redis_server: RedisServer) -> None:
     fill(redis_server.port)
     ours = TypedConnection(server.port)
@@ -250,6 +251,7 @@ def test_commands_that_only_redis_7_0_accepts_are_replayed(each_server: Server, 
         assert all(isinstance(ours(*command), ReplyError) for command in commands[2:])
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("server_name", "version", "cart"),
     [

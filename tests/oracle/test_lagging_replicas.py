@@ -171,7 +171,7 @@ def test_a_replica_with_the_modules_accepts_the_writes_of_other_sketches(tmp_pat
         assert steps > 10
 
 
-@pytest.mark.slow(quick_cases=11)
+@pytest.mark.slow(quick_cases=3)
 @pytest.mark.parametrize(
     "lines",
     [

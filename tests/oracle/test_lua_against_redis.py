@@ -31,7 +31,7 @@ def lua(redis_version: str) -> Interpreter:
     return Interpreter(memory_limit=64 * 1024 * 1024, as_redis_8=redis_version == "auto")
 
 
-@pytest.mark.slow(quick_cases=4)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("oracle_name", "protocol"), [("redis_server", 2), ("redis_server", 3), ("redis8", 3)])
 @pytest.mark.parametrize("about", SCRIPTS)
 def test_script_replies_match_redis(lua: Interpreter, oracle: RedisServer, about: str, protocol: int) -> None:

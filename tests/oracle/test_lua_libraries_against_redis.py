@@ -72,6 +72,7 @@ values = st.recursive(
 )
 
 
+@pytest.mark.slow(quick_cases=1)
 @given(value=values)
 @same_examples
 def test_value_encoding_matches_redis(alike: Compare, value: Any) -> None:
@@ -103,6 +104,7 @@ fragments = st.lists(
 ).map("".join)
 
 
+@pytest.mark.slow(quick_cases=1)
 @given(text=fragments)
 @settings(same_examples, max_examples=tries(50))
 def test_invalid_json_is_rejected_as_in_redis(alike: Compare, text: str) -> None:
@@ -114,6 +116,7 @@ packed = st.lists(
 ).map(b"".join)
 
 
+@pytest.mark.slow(quick_cases=1)
 @given(data=packed, offset=st.integers(-1, 5), limit=st.integers(-1, 3))
 @settings(same_examples, max_examples=tries(50))
 def test_msgpack_decoding_matches_redis(alike: Compare, data: bytes, offset: int, limit: int) -> None:
@@ -130,6 +133,7 @@ formats = st.lists(
 integers = st.integers(-(2**63), 2**63 - 1) | st.integers(-70_000, 70_000)
 
 
+@pytest.mark.slow(quick_cases=1)
 @given(form=formats, numbers=st.lists(integers | st.floats(-(2.0**100), 2.0**100, width=32), min_size=8, max_size=8))
 @same_examples
 def test_struct_packing_matches_redis(alike: Compare, form: str, numbers: list[float]) -> None:

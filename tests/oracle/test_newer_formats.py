@@ -153,6 +153,7 @@ def test_an_export_for_an_older_release_states_its_loss(
     assert theirs("XAUTOCLAIM", "released", "g", "d", 9_000_000, 0, "JUSTID")[1] == [b"1-0", b"3-0"]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("release", "name"), [("redis8", "redis-8.8"), ("redis7", "redis-7.0")])
 def test_an_export_has_the_back_lengths_that_its_release_reads(
     ours: Connection, server: Server, start: Start, tmp_path: Path, release: str, name: str

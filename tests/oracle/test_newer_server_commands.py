@@ -63,6 +63,7 @@ def filter_results(port: int) -> list[Any]:
     return results
 
 
+@pytest.mark.slow
 @valkey9
 def test_client_filters_select_the_same_clients(ports: tuple[int, int]) -> None:
     for ours, theirs in zip(*map(filter_results, ports), strict=True):

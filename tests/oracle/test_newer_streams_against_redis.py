@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -40,6 +41,7 @@ def sequence(most: int) -> st.SearchStrategy[list[Command]]:
     return newer_stream_commands.sequence(most).map(lambda commands: [small, *commands, default])
 
 
+@pytest.mark.slow(quick_cases=1)
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(60))
 @few_examples
 def test_newer_stream_commands_match_redis(each_server, redis8, protocol, commands):

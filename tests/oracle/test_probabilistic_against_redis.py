@@ -63,6 +63,7 @@ def ours(each_server):
     return each_server.port
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize("family", FAMILIES)
 def test_random_commands_agree_with_a_recording(request, ours, family, protocol):

@@ -26,6 +26,7 @@ def sequence(most: int) -> st.SearchStrategy[list[Command]]:
     )
 
 
+@pytest.mark.slow(quick_cases=1)
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(100))
 @few_examples
 def test_replies_and_keys_match(

@@ -61,6 +61,7 @@ def test_doubles_from_lua_match(ports: tuple[int, int]) -> None:
     on_each_route(ports, split([*SCORES.split(), "-0", "-7", "nan"], script))
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_blocking_pops_in_scripts_match(ports: tuple[int, int]) -> None:
     on_each_route(ports, split(["RPUSH l a b c d", "ZADD z 1 x 2 y", *POPS, *POPS, "RPUSH l kept"], CALL))
     agree(*ports, 2, split([f"COMMAND INFO {line.split()[0]}" for line in POPS]), {})

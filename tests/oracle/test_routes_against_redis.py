@@ -159,20 +159,21 @@ def _compare(port: int, layout: str, route: Route, seed: str = "", *, with_event
         pytest.fail("\n".join(report), pytrace=False)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("route", DIRECT_ROUTES + SCRIPT_ROUTES)
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_a_call_means_the_same_on_every_route(redis8: RedisServer, layout: str, route: Route) -> None:
     _compare(redis8.port, layout, route)
 
 
-@pytest.mark.slow(quick_cases=7)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("route", [*DIRECT_ROUTES, script, read_only_script])
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_generated_calls_mean_the_same_on_every_route(redis8: RedisServer, layout: str, route: Route) -> None:
     _compare(redis8.port, layout, route, seed=route.__name__)
 
 
-@pytest.mark.slow(quick_cases=9)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("route", [pipelined, transaction, script_series])
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_the_fast_paths_without_a_subscriber_count_the_same(redis8: RedisServer, layout: str, route: Route) -> None:
@@ -189,7 +190,7 @@ def _newest_calls(route: Route) -> tuple[list[list[Command]], list[Observation]]
     return groups, observe_fleet(*cluster("1 shard, leader"), route, groups)
 
 
-@pytest.mark.slow(quick_cases=5)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("route", DIRECT_ROUTES + SCRIPT_ROUTES)
 @pytest.mark.parametrize("layout", [*LAYOUTS][1:])
 def test_the_calls_of_redis_8_10_mean_the_same_at_every_node(layout: str, route: Route) -> None:
@@ -210,7 +211,7 @@ def _time_series_calls(route: Route) -> tuple[list[list[Command]], list[Observat
     return groups, observe_fleet(*cluster("1 shard, leader"), route, groups)
 
 
-@pytest.mark.slow(quick_cases=5)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("route", DIRECT_ROUTES + SCRIPT_ROUTES)
 @pytest.mark.parametrize("layout", [*LAYOUTS][1:])
 def test_the_calls_of_time_series_mean_the_same_at_every_node(layout: str, route: Route) -> None:

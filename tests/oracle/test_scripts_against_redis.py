@@ -37,6 +37,7 @@ def as_script(commands: list[Command], ends_at_error: bool) -> Command:
     return (b"EVAL", CALL_ALL.replace(b"pcall", b"call") if ends_at_error else CALL_ALL, b"0", *words)
 
 
+@pytest.mark.slow(quick_cases=1)
 @given(
     protocol=st.sampled_from([2, 3]),
     scripts=st.lists(st.builds(as_script, st.lists(COMMANDS, min_size=1, max_size=5), st.booleans()), max_size=12),

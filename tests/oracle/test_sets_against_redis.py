@@ -30,6 +30,7 @@ ALLOWANCES: Allowances = {
 }
 
 
+@pytest.mark.slow(quick_cases=1)
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(100))
 @divided_examples
 def test_set_commands_match_redis(server: Server, oracle: RedisServer, protocol: int, commands: list[Command]) -> None:

@@ -159,7 +159,7 @@ SORT list BY weight* GET weight* GET # | SORT_RO list BY weight* | SORT list GET
 SOME_KEYS = "SET text 5 | RPUSH list 1 2 | HSET hash a 1 | SADD set 1 2 | ZADD sorted 1 a | XADD stream 1-1 a b"
 
 
-@pytest.mark.slow(quick_cases=26)
+@pytest.mark.slow(quick_cases=10)
 @pytest.mark.parametrize("line", [line.strip() for line in LOOKED_FOR.replace("\n", "|").split("|") if line.strip()])
 def test_keys_are_hit_and_missed_by_the_same_commands(server: Server, redis_server: RedisServer, line: str) -> None:
     counts = []

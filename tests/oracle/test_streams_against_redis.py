@@ -80,6 +80,7 @@ def test_stream_commands_match_redis(
     agree(server.port, oracle.port, protocol, commands, ALLOWANCES)
 
 
+@pytest.mark.slow(quick_cases=1)
 @given(entries=st.integers(0, 12), size=st.sampled_from([0, 100, 4096]), commands=sequence(30))
 @settings(same_examples, max_examples=tries(8))
 def test_trims_remove_whole_nodes_of_the_configured_size(

@@ -34,6 +34,7 @@ ALLOWANCES: Allowances = {
 }
 
 
+@pytest.mark.slow(quick_cases=1)
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(40))
 @divided_examples
 def test_string_and_key_commands_match_redis(

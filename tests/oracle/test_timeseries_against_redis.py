@@ -25,6 +25,7 @@ def ours(each_server):
     return each_server.port
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("in_order", [False, True], ids=["late", "in order"])
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_random_commands_agree_with_a_recording(request, ours, protocol, in_order):

@@ -64,6 +64,7 @@ def scores(connection: TypedConnection, key: str, *query: bytes | str | int) -> 
     return dict(zip(flat[::2], map(float, flat[1::2]), strict=True))
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("seed", range(tries(2)))
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_random_commands_agree(each_server: Server, redis8: RedisServer, protocol: int, seed: int) -> None:
@@ -89,6 +90,7 @@ def test_mismatches_and_unusual_vectors_agree(pair: Pair) -> None:
     compare(*pair, lines(*calls.split("|")), ALLOWANCES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(tries(1)))
 def test_random_filters_select_the_same_elements(pair: Pair, seed: int) -> None:
     random = Random(seed)
@@ -100,6 +102,7 @@ def test_random_filters_select_the_same_elements(pair: Pair, seed: int) -> None:
     compare(*pair, calls, ALLOWANCES)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("reduced", [0, 37])
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_nearest_of_many_are_those_of_a_linear_scan_in_redis(pair: Pair, kind: str, reduced: int) -> None:
@@ -112,7 +115,7 @@ def test_the_nearest_of_many_are_those_of_a_linear_scan_in_redis(pair: Pair, kin
         assert mine == pytest.approx({name: real[name] for name in mine}, abs=1e-6)
 
 
-@pytest.mark.slow(quick_cases=7)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("route", DIRECT_ROUTES + SCRIPT_ROUTES)
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_a_call_means_the_same_on_every_route(redis8: RedisServer, layout: str, route) -> None:

@@ -175,6 +175,7 @@ def test_writers_avoid_an_element_with_two_forms_of_back_length():
         assert newer.decode_any(body).canonical() == content.canonical()
 
 
+@pytest.mark.slow
 @given(st.sampled_from([*SELF_CONTAINED, *REFERRING, *(body for _, body, _ in LACKING)]), st.data())
 @settings(max_examples=tries(300), derandomize=True, deadline=None)
 def test_corrupt_records_raise_only_payload_errors(body, data):

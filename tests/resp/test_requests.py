@@ -204,6 +204,7 @@ def table(cases: dict[str, tuple[object, ...]]) -> list[object]:
     return [pytest.param(*values, id=name) for name, values in cases.items()]
 
 
+@pytest.mark.slow(quick_cases=29)
 @READERS
 @pytest.mark.parametrize(("data", "commands"), table(WHOLE))
 def test_complete_requests_yield_their_commands(read: Callable[..., Outcome], data: bytes, commands: Commands) -> None:

@@ -194,6 +194,7 @@ def start_of(log: Path) -> int:
     return last
 
 
+@pytest.mark.slow(quick_cases=5)
 @pytest.mark.parametrize("name", synced.FILES)
 @pytest.mark.parametrize("bit", [0, 7, 25, 63, 64, 95])
 def test_a_bit_flip_in_a_synced_marker_neither_prevents_startup_nor_hides_loss(log: Path, name: str, bit: int) -> None:
@@ -560,6 +561,7 @@ def test_an_entry_that_is_not_commands_is_refused(
         open_node(stopped_node)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     "commands",
     [

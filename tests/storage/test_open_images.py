@@ -113,6 +113,7 @@ def test_startup_inspection_respects_the_open_image_limit(
     assert files() == before
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("seed", range(tries(2)))
 def test_concurrent_use_by_several_threads_is_safe(seed: int, tmp_path: Path, images: list[Image]) -> None:
     """Each thread has its own images, and all share the open limit."""

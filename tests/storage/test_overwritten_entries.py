@@ -36,6 +36,7 @@ def entries(term: Any, *indexes: Any, data: bytes = b"") -> list[Entry]:
     return [Entry(index, term, EntryKind.NORMAL, data) for index in indexes]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_in_table", [False, True])
 @pytest.mark.parametrize("rejected", [1, 4])
 def test_offline_repair_does_not_execute_overwritten_writes(

@@ -253,6 +253,7 @@ def test_stale_metadata_does_not_drop_imported_keys(case: Case) -> None:
     assert "imports keys for a migration whose earlier steps are lost" in case.refusal()
 
 
+@pytest.mark.slow
 def test_a_lost_seal_that_would_take_slots_from_their_owner_is_refused(case: Case) -> None:
     """The source has heard of a later move than the owner, so its claim would win."""
     move(case.split(), b"REDRAFT SPLIT 1 AGAIN")

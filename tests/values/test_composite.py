@@ -106,6 +106,7 @@ def test_portions_join_to_the_value(form, step):
     assert payload(joined) == payload(value)
 
 
+@pytest.mark.slow(quick_cases=5)
 @pytest.mark.parametrize("seed", range(30))
 def test_edits_bring_a_copy_with_other_pages_up_to_date(seed):
     value = paged(change(Example(Counter()), seed, 100))

@@ -165,6 +165,7 @@ def test_scripts_and_payloads_wait_for_the_level_of_the_type(tag: int) -> None:
     assert TABLE.lookup(SAMPLES[tag].add.encode().split()).level <= max(newer_options.data_levels())
 
 
+@pytest.mark.slow(quick_cases=9)
 @every_type
 @both_sizes
 def test_a_record_round_trips_whether_or_not_it_stays_packed(tag: int, size: int) -> None:
@@ -183,6 +184,7 @@ def test_a_truncated_record_is_corrupt(tag: int) -> None:
             codec.decode(whole[:end])
 
 
+@pytest.mark.slow(quick_cases=5)
 @every_type
 @both_sizes
 def test_writes_do_not_change_a_frozen_value(tag: int, size: int) -> None:
@@ -205,6 +207,7 @@ def test_a_copy_and_its_original_are_independent(tag: int, size: int, copy: str)
     assert record(key.context.get(b"other")) == record(expected)
 
 
+@pytest.mark.slow(quick_cases=6)
 @every_type
 @both_sizes
 def test_speculation_is_rolled_back(tag: int, size: int) -> None:
@@ -216,6 +219,7 @@ def test_speculation_is_rolled_back(tag: int, size: int) -> None:
     key.keyspace.check()
 
 
+@pytest.mark.slow(quick_cases=5)
 @every_type_with_members
 def test_speculation_does_not_copy_the_members_of_a_large_value(tag: int) -> None:
     key = with_many_members(tag, 2 * LARGE)
@@ -230,6 +234,7 @@ def test_speculation_does_not_copy_the_members_of_a_large_value(tag: int) -> Non
     assert allocated_bytes < 8 * len(key.value)
 
 
+@pytest.mark.slow(quick_cases=6)
 @every_composite
 @both_sizes
 def test_a_paged_composite_takes_the_same_writes(tag: int, size: int) -> None:

@@ -27,6 +27,7 @@ places = st.lists(st.tuples(st.integers(0, 200) | st.integers(0, REGISTERS - 1),
 sparse_places = st.lists(st.tuples(st.integers(0, 80) | st.integers(0, REGISTERS - 1), st.integers(1, 3)), max_size=90)
 
 
+@pytest.mark.slow
 @given(places | sparse_places, st.booleans())
 def test_both_encodings_hold_the_highest_rank_of_each_register(raised: list[tuple[int, int]], dense: bool) -> None:
     value = hyperloglog.empty()
@@ -129,6 +130,7 @@ def test_planes_hold_all_registers_and_count_them() -> None:
     assert bit_planes.counts_of(held) == [ranks.count(rank) for rank in range(64)]
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("count", [0, 1, 10, 1000, 20_000, 100_000])
 def test_the_estimate_is_near_the_count(count: int) -> None:
     ranks = bytearray(REGISTERS)

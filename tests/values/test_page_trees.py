@@ -26,7 +26,7 @@ def item(random: Random) -> bytes:
     return random.randbytes(random.choice((0, 1, 3, 3, 10, 10, 200)))
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(tries(8)))
 def test_a_tree_is_a_list_with_snapshots(seed: int) -> None:
     random = Random(seed)
@@ -55,6 +55,7 @@ def test_a_tree_is_a_list_with_snapshots(seed: int) -> None:
         assert list(snapshot) == items == list(reversed(snapshot))[::-1]
 
 
+@pytest.mark.slow(quick_cases=3)
 @pytest.mark.parametrize("seed", range(tries(8)))
 def test_a_sorted_tree_is_a_sorted_list(seed: int) -> None:
     random = Random(seed)

@@ -141,6 +141,7 @@ def test_following_warns_if_the_command_cannot_reach_the_source(regions):
     assert (status, output.count("not compared")) == (0, 1)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("addresses", "status", "logins"), [("gone:1", 4, set()), ("gone:1,west:1", 0, {"west:1"})])
 def test_following_logs_in_only_where_the_standby_has_found_its_source(regions, addresses, status, logins):
     regions.logins.clear()
@@ -210,6 +211,7 @@ def test_a_promotion_fences_and_drains_a_source_that_answers(regions):
     assert standby_json("rejoin", "east:1", *WEST)["lost"]["writes"] == 0
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("regions", ["one shard"], indirect=True)
 @pytest.mark.parametrize("silent", [1, 2])
 def test_a_promotion_drains_a_source_with_a_silent_node(regions, silent):
@@ -268,6 +270,7 @@ def test_a_promotion_survives_passing_errors_at_both_clusters(regions, monkeypat
     assert standby_json("promote", "--force", *EAST)["drained"]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("options", [("--no-fence",), ("--source", "north:1")])
 def test_a_promotion_fences_nothing_else(regions, options):
     assert not standby_json("promote", "--force", *EAST, *options)["source-fenced"]

@@ -30,6 +30,7 @@ def connect(fleet: Fleet, number: int) -> MagicMock:
     return node
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("number", "is_isolated"), [(1, False), (2, False), (1, True), (2, True)])
 def test_stale_reads_do_not_hide_that_a_node_is_isolated(
     redraft: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, number: int, is_isolated: bool

@@ -62,6 +62,7 @@ def test_values_that_cannot_be_decoded_are_counted(tmp_path):
     assert dry_run(path) == (4, {"duplicate member in a collection": 2})
 
 
+@pytest.mark.slow
 def test_a_dry_run_predicts_the_commands_and_libraries_that_fail(tmp_path, target):
     connection, address = target
     commands = [
@@ -92,6 +93,7 @@ def test_a_dry_run_checks_the_target_that_it_names(tmp_path, target):
     assert redraft("import", path, "--dry-run", "--db", "0:1", "--db", "32:1")[0] == 2
 
 
+@pytest.mark.slow
 def test_a_dry_run_knows_that_a_flush_would_reach_the_keys_of_the_target(tmp_path, target):
     connection, address = target
     path = write(tmp_path / "f", commands=["SET a 1", "FLUSHALL"])
@@ -107,6 +109,7 @@ def test_the_number_of_subjects_is_bounded():
     assert [(each.subject, each.count) for each in obstacles][MAX_SUBJECTS:] == [("others", 5)]
 
 
+@pytest.mark.slow
 def test_a_database_to_which_a_key_only_moves_may_have_keys(tmp_path, target):
     connection, address = target
     connection("SELECT", "3")

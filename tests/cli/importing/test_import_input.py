@@ -41,6 +41,7 @@ def directory(tmp_path: Path) -> Path:
     return tmp_path
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("dumped_at", "name", "expected", "message"),
     [
@@ -195,6 +196,7 @@ def test_empty_collections_are_skipped(tmp_path: Path, server: Server) -> None:
     assert server.client().keys() == [b"k"]
 
 
+@pytest.mark.slow
 def test_a_manifest_is_quoted_like_a_configuration_file(tmp_path: Path) -> None:
     (tmp_path / "a#b").write_bytes(aof("SET a 1"))
     (tmp_path / "a b!").write_bytes(aof("SET b 1"))
@@ -202,6 +204,7 @@ def test_a_manifest_is_quoted_like_a_configuration_file(tmp_path: Path) -> None:
     assert redraft_json("import", tmp_path, "--dry-run")["commands"] == 2
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("data", [ONE_KEY_RDB, aof("SELECT 0", "SET k v")], ids=["dump", "AOF"])
 def test_a_source_with_an_unusual_name_is_found_in_its_directory(tmp_path: Path, data: bytes) -> None:
     (tmp_path / "data.db").write_bytes(data)

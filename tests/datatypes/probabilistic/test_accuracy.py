@@ -40,6 +40,7 @@ def drained_one_by_one(source, targets, bucket_size):
                 break
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("bucket_size", "expansion"), [(1, 1), (2, 1), (3, 2), (8, 4), (255, 1)])
 def test_a_compaction_in_batches_equals_one_slot_by_slot(monkeypatch, bucket_size, expansion):
     monkeypatch.setattr(cuckoo_compaction, "BATCH_SLOTS", 1000)

@@ -148,6 +148,7 @@ SINGLES = [f"BF.ADD k {number}" for number in range(100)]
 STEEP = "1e-300 30 EXPANSION 32768"
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     "calls",
     [
@@ -221,6 +222,7 @@ def test_items_behind_a_restored_filter_do_not_allocate_a_large_layer_unchecked(
     assert world.node.shards[0].shard.keyspace.memory_bytes() < 24 << 20
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("node", [1, 3])
 @pytest.mark.parametrize(
     ("before", "first"),
@@ -312,6 +314,7 @@ def test_items_that_allocate_little_are_admitted_although_the_next_layer_is_larg
     assert client(f"CF.INSERT c ITEMS {MANY}") == [1] * 8000
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("call", ["'CF.ADD', 'k', i", "'CF.INSERT', 'k', 'ITEMS', i, -i, i .. 'x', i .. 'y'"])
 def test_a_script_is_not_charged_for_items_that_fit_in_a_filter(call):
     client = World(memory_capacity=64 << 20).connect()
@@ -362,7 +365,7 @@ def test_each_change_has_an_event_with_the_name_of_its_command():
     assert [name for name in names if name != b"new"] == b"cf.add cf.del bf.add tdigest.create tdigest.merge".split()
 
 
-@pytest.mark.slow(quick_cases=3)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("route", DIRECT_ROUTES + SCRIPT_ROUTES)
 @pytest.mark.parametrize("layout", [*LAYOUTS][1:])
 def test_a_call_means_the_same_at_every_node(layout, route):

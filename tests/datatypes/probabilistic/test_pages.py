@@ -14,6 +14,7 @@ from support.pages import BareShell, PagedShell
 from support.tries import tries
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("create", "call", "blocks"),
     [

@@ -74,6 +74,7 @@ def small_limit(monkeypatch):
     monkeypatch.setattr(blocks, "MAX_BYTES", 1 << 20)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("key", SAMPLES)
 def test_a_damaged_payload_is_refused_or_usable(key):
     shell, random, accepted = filled(key), Random(key), 0

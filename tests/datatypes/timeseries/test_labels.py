@@ -16,6 +16,7 @@ from support.shards import FourShardWorld
 from support.world import World
 
 
+@pytest.mark.slow(quick_cases=3)
 @pytest.mark.parametrize(
     ("change", "expected"),
     [
@@ -138,6 +139,7 @@ def test_the_first_query_does_not_wait_longer_and_longer_between_its_steps(monke
     assert attempts(world) == ([b"s1"], 19)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("layout", [World, FourShardWorld])
 @pytest.mark.parametrize("write", ["TS.ADD s{0} {1} 1", "TS.ALTER s{0} LABELS n {0} round {1}"])
 def test_steady_writes_do_not_starve_a_query(monkeypatch, layout, write):

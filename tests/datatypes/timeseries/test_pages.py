@@ -16,6 +16,7 @@ PAGE_BYTES = 8192
 SAMPLES = 150_000
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("call", "pages"),
     [
@@ -41,7 +42,7 @@ def test_a_call_on_a_cold_series_reads_and_writes_a_few_pages(call, pages):
     assert shell.image.written_bytes <= pages * PAGE_BYTES
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(tries(4)))
 def test_plain_and_paged_series_have_the_samples_of_a_dict(seed):
     random, shells, model = Random(seed), [BareShell(), PagedShell(budget_bytes=1)], {}

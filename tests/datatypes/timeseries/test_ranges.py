@@ -68,6 +68,7 @@ def test_a_query_and_a_rule_compute_the_same_values(seed):
         assert repr(reply.resp3) == repr(expected), word
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("seed", range(tries(6)))
 def test_results_do_not_depend_on_the_blocks(seed, monkeypatch):
     random = Random(seed)

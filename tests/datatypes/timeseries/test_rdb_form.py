@@ -59,7 +59,7 @@ def damaged(random, body):
     return payload.seal(bytes(data))
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(tries(4)))
 def test_a_damaged_payload_is_refused_unlogged_or_gives_a_usable_series(bodies, seed):
     random, world, refused = Random(seed), World(), 0
@@ -105,6 +105,7 @@ def test_a_chunk_cannot_claim_more_samples_than_it_has_bits_for(samples):
         payload.load(encoded(9, b"k", 0, 48, 2, 0, 0.0, 0, 1, 0, 0, 0.0, 0, 0, 1, *chunk))
 
 
+@pytest.mark.slow
 def test_a_series_that_is_written_in_parts_is_the_same_even_if_they_are_repeated():
     source, target = World().connect(), World().connect()
     source.pipeline("TS.CREATE k RETENTION 9000 LABELS a b", "TS.CREATE to", "TS.CREATERULE k to AGGREGATION avg 99999")
@@ -127,6 +128,7 @@ def test_invalid_raw_samples_are_not_logged(samples):
     assert shard.applied.index == index
 
 
+@pytest.mark.slow(quick_cases=4)
 @pytest.mark.parametrize("aggregator", BY_WORD.values())
 def test_a_restored_rule_may_disagree_with_the_samples(aggregator):
     client = World().connect()

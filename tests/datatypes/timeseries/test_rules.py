@@ -67,6 +67,7 @@ def test_a_write_behind_a_script_follows_the_rule_that_it_has_created(fleet, tar
     assert sums(run(fleet, f"TS.RANGE {target} - +")[0]) == {0: 5}
 
 
+@pytest.mark.slow(quick_cases=1)
 @either_shard
 def test_a_script_that_declares_only_the_source_reads_its_own_bucket(fleet, target):
     run(fleet, *rule(A, target))
@@ -109,7 +110,7 @@ def test_a_bucket_waits_for_a_transaction_that_has_locked_the_compaction():
     assert sums(run(fleet, f"TS.RANGE {NEIGHBOR} - +")[0]) == {0: 6}
 
 
-@pytest.mark.slow(quick_cases=3)
+@pytest.mark.slow(quick_cases=1)
 @either_shard
 @pytest.mark.parametrize("new", [key_in(0, "new"), C])
 def test_renaming_either_end_keeps_the_rule(fleet, target, new):
@@ -119,6 +120,7 @@ def test_renaming_either_end_keeps_the_rule(fleet, target, new):
     assert [*map(links, run(fleet, f"TS.INFO {new}", f"TS.INFO {A}"))] == [(None, [A.encode()]), (new.encode(), [])]
 
 
+@pytest.mark.slow(quick_cases=4)
 @either_shard
 @pytest.mark.parametrize("ending", ["DEL @", "SET @ 1; DEL @", "PEXPIRE @ 1", "MOVE @ 1", f"RENAME {C} @; DEL @"])
 @pytest.mark.parametrize("ends_source", [False, True])
@@ -172,6 +174,7 @@ def test_a_series_without_rules_is_never_executed_speculatively(monkeypatch):
     ]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("moved", [A, NEIGHBOR])
 def test_no_bucket_is_lost_while_one_end_migrates(moved):
     fleet = sharded_fleet(paged_value_size=256, page_size=256)
@@ -189,6 +192,7 @@ def test_no_bucket_is_lost_while_one_end_migrates(moved):
     assert sums(run(fleet, f"TS.RANGE {NEIGHBOR} - +")[0]) == dict.fromkeys(range(0, 2190, 10), 2)
 
 
+@pytest.mark.slow(quick_cases=1)
 @either_shard
 def test_the_clients_of_a_gateway_share_batches_with_and_without_rules(target):
     fleet = GatewayFleet(FourShardWorld)
@@ -274,6 +278,7 @@ def test_a_sample_and_its_bucket_are_refused_together(monkeypatch, limit_bytes, 
     assert [len(client(f"TS.RANGE {key} - +")) for key in "ab"] == [added, added - 1]
 
 
+@pytest.mark.slow
 def test_an_overdraft_is_not_renewed_for_each_command(monkeypatch):
     client = World().connect()
     client("TS.CREATE a")
@@ -292,6 +297,7 @@ def state(client, *names):
     return client.pipeline(*[f"DUMP {name}" for name in names])
 
 
+@pytest.mark.slow(quick_cases=3)
 @either_shard
 @pytest.mark.parametrize(
     ("line", "operation"),
@@ -363,6 +369,7 @@ def test_a_series_that_changes_shards_at_a_standby_has_the_links_of_the_source(m
     assert standby.connect().pipeline(*reads) == client.pipeline(*reads)
 
 
+@pytest.mark.slow(quick_cases=2)
 @either_shard
 def test_only_a_rule_that_counts_refuses_a_deletion_beyond_the_retention(fleet, target):
     run(fleet, *rule(A, target), f"TS.ALTER {A} RETENTION 2", f"TS.ADD {A} 1005 1")
@@ -396,6 +403,7 @@ def test_replacing_the_last_sample_includes_those_that_the_rule_has_not_seen(loa
     assert sums([client("TS.GET b LATEST")]) == {0: 5}
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("word", [word.decode() for word in BY_WORD])
 def test_deferring_samples_changes_no_result(monkeypatch, word):
     random = Random(word)
@@ -418,6 +426,7 @@ def test_deferring_samples_changes_no_result(monkeypatch, word):
 LINKED_READS = ["TS.GET @ LATEST", "TS.RANGE @ - + LATEST", "TS.REVRANGE @ - + LATEST", "TS.INFO @"]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("read", LINKED_READS)
 @pytest.mark.parametrize("form", ["%", "MULTI; %; EXEC", "script"])
 @pytest.mark.parametrize(("key", "used"), [(C, [C]), (B, [A, B])], ids=["without rules", "compaction"])
@@ -445,6 +454,7 @@ def test_a_read_that_follows_links_locks_only_the_keys_that_it_uses(fleet, monke
     assert reply == client.replies()[-1]
 
 
+@pytest.mark.slow(quick_cases=1)
 @either_shard
 @pytest.mark.parametrize("read", LINKED_READS)
 def test_a_read_that_follows_links_waits_only_for_transactions_on_its_keys(target, read):
@@ -461,6 +471,7 @@ def test_a_read_that_follows_links_waits_only_for_transactions_on_its_keys(targe
     assert reader.replies() == run(fleet, line)
 
 
+@pytest.mark.slow(quick_cases=2)
 @either_shard
 def test_a_sample_in_the_open_bucket_is_never_executed_speculatively(fleet, monkeypatch, target):
     run(fleet, *rule(A, target), f"TS.MADD {A} 1 1 {A} 12 1")
@@ -472,6 +483,7 @@ def test_a_sample_in_the_open_bucket_is_never_executed_speculatively(fleet, monk
     assert sums(run(fleet, f"TS.ADD {A} 20 1", f"TS.RANGE {target} - +")[1]) == {0: 1, 10: 5}
 
 
+@pytest.mark.slow(quick_cases=1)
 @either_shard
 @pytest.mark.parametrize("ticks", range(12))
 @pytest.mark.parametrize(
@@ -496,6 +508,7 @@ def test_a_sample_follows_the_rule_if_an_unapplied_write_opens_another_bucket(ta
     assert buckets[0] == buckets[1]
 
 
+@pytest.mark.slow(quick_cases=1)
 @either_shard
 @pytest.mark.parametrize("seed", range(3))
 def test_concurrent_pipelines_keep_a_compaction_equal_to_its_aggregation(fleet, target, seed):

@@ -32,6 +32,7 @@ def test_a_search_returns_the_most_similar_elements_with_their_scores():
     assert scores == pytest.approx({b"east": 1, b"northeast": 0.8, b"north": 0.5})
 
 
+@pytest.mark.slow(quick_cases=2)
 @every_quantization
 @pytest.mark.parametrize("is_paged", [False, True])
 def test_random_writes_keep_the_elements_of_a_model(monkeypatch, kind, is_paged):

@@ -101,6 +101,7 @@ def test_a_search_fails_if_its_pages_are_given_up(short_slices):
     assert str(client.replies()[0]).startswith("TRYAGAIN")
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_a_long_search_keeps_its_place_among_the_commands_of_its_client(short_slices, layout):
     fleet, node = cluster(layout)
@@ -112,6 +113,7 @@ def test_a_long_search_keeps_its_place_among_the_commands_of_its_client(short_sl
     assert client.replies()[100:] == [NEAREST, 1, later, b"OK", b"QUEUED", b"QUEUED", [1, last], last]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("fault", ["transfer", "kill"])
 def test_a_forwarded_search_is_answered_although_its_leader_changes(short_slices, fault):
     fleet = Fleet(4, world=type("World", (ShardedWorld,), {"shards": 1, "copies": 3}))
@@ -207,6 +209,7 @@ def test_a_set_migrates_while_it_is_written(page_size):
     assert all(b"a" in world.node.shards[0].shard.keyspace.database(0) for world in fleet.worlds.values())
 
 
+@pytest.mark.slow
 def test_numpy_is_not_imported_before_a_vector_is_used():
     program = "import sys, redraft.server.app, redraft.assembly.commands; assert 'numpy' not in sys.modules"
     subprocess.run([sys.executable, "-c", program], check=True)

@@ -154,6 +154,7 @@ PROTOCOL = {
 }
 
 
+@pytest.mark.slow(quick_cases=4)
 @pytest.mark.parametrize("kind", PROTOCOL)
 def test_protocol_answers_the_named_type_in_either_protocol(client: Client, kind: str) -> None:
     resp2, resp3 = PROTOCOL[kind]

@@ -289,7 +289,7 @@ def test_a_link_is_replaced_if_it_is_silent_but_not_during_a_slow_write(fleet: G
     assert not routes.is_working(member)
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["PING", "SET a 1", "BLMOVE {a}from a LEFT LEFT 0"])
 @pytest.mark.parametrize("keys", ["a", "a b"])
 def test_a_watch_survives_the_leader(fleet: GatewayFleet, keys: str, change: str) -> None:

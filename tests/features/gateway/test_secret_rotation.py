@@ -101,6 +101,7 @@ def test_both_links_of_a_member_with_the_old_secret_are_closed(fleet: GatewayFle
     assert not routes.give_up_if_silent(3), "a new link has passed the handshake"
 
 
+@pytest.mark.slow
 def test_clearing_the_accepted_secret_revokes_the_old_one_even_without_a_swap(fleet: GatewayFleet) -> None:
     outdated = fleet.add_gateway()
     for step in ((b"old", b"new"), (b"new", b"new"), (b"new", b"")):
@@ -118,6 +119,7 @@ def test_changing_only_the_secret_keeps_links_and_is_reported(fleet: GatewayFlee
     assert say(fleet, gateway.connect(), "INCR a") == [1]
 
 
+@pytest.mark.slow
 def test_members_and_gateways_list_all_gateways_and_their_differences(fleet: GatewayFleet) -> None:
     first, second = fleet.add_gateway(), fleet.add_gateway(on_unknown_outcome="close")
     for world in fleet.worlds.values():

@@ -117,6 +117,7 @@ def test_workers_get_no_job_while_the_last_one_can_be_recorded_and_wait_again_if
     assert (len(waiting.replies()), len(late.replies()), held.call("LLEN jobs")) == (1, 1, 0)
 
 
+@pytest.mark.slow
 def test_a_job_that_is_on_its_way_at_the_request_is_delivered_and_can_be_recorded():
     held = Held()
     for shard_ctx in held.fleet[1].node.shards:  # the request then takes another link than the job
@@ -203,6 +204,7 @@ def test_a_gateway_that_knows_no_other_cluster_holds_nothing():
     assert Held(FENCED, knows_partner=False).write().replies_after(100) == ["READONLY"]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("fields", "outcome"), [({"fence": 7}, "closed"), ({"accepted": 7}, "closed"), ({}, "READONLY")]
 )

@@ -43,6 +43,7 @@ def busy(world: World) -> Client:
     return client
 
 
+@pytest.mark.slow(quick_cases=7)
 @pytest.mark.parametrize("section", SECTIONS)
 def test_each_section_can_be_requested_by_name(world: World, section: str) -> None:
     client = busy(world)

@@ -127,7 +127,7 @@ def test_a_connection_that_is_never_idle_has_each_request_timed(node: int, line:
     assert [each[:2] for each in measured(cluster.fleet, node).values()] == [(15, waited_ms)]
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("node", [2, 3])
 @pytest.mark.parametrize(("line", "kind"), [(f"INCR {B}", "write"), (f"DEL {B} {C}", "cross-shard")])
 def test_a_wait_for_a_locked_key_counts_as_locks(node: int, line: str, kind: str) -> None:

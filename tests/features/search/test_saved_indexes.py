@@ -93,6 +93,7 @@ def test_results_survive_a_crash_between_any_two_jobs():
             assert pages_of(client, query, client(*query)) == pages_of(reference, query, reference(*query))
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("suffix", [".state", ".segment"])
 @pytest.mark.parametrize("damage", [None, lambda data: b"", lambda data: data[:50] + b"?" + data[51:]])
 def test_a_missing_or_corrupt_file_is_rebuilt_and_saved_again(world, suffix, damage, caplog):
@@ -117,6 +118,7 @@ def test_the_files_of_another_version_or_image_are_not_used(world):
         assert restart(world) == COUNT - 1
 
 
+@pytest.mark.slow
 def test_a_replayed_swap_discards_the_saved_index(world):
     call(world, "SELECT 1", "HSET 1 t blue", "SWAPDB 0 1")
     assert (restart(world), matches(world), matches(world, "blue")) == (1, 0, 1)

@@ -80,6 +80,7 @@ def test_a_node_without_the_port_is_not_listed_as_a_sentinel() -> None:
     assert column(at_sentinel_port(fleet[1]), b"port", "SENTINELS", "mymaster") == [b"26379"]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("tls", "port"), [("yes", 8000), ("no", 7000)])
 def test_tls_ports_are_advertised_if_the_port_uses_tls(tls: str, port: int) -> None:
     fleet = started(sentinel_port=PORT, tls_port=8000, sentinel_tls=tls)

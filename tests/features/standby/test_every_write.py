@@ -67,6 +67,7 @@ READ_BEYOND_THE_COUNTER = (
 )
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     "lines",
     [

@@ -115,6 +115,7 @@ def test_a_write_that_races_with_the_fence_is_acknowledged_only_if_it_precedes_i
         assert reply == b"OK" if run(fleet, f"EXISTS {key}") == [1] else str(reply).startswith(READ_ONLY)
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_the_fence_ends_blocked_writes_but_not_blocked_reads(fleet):
     run(fleet, "XGROUP CREATE s g 0 MKSTREAM")
     lines = "BLPOP a 0", "BLPOP a b 0", "BLMOVE a b LEFT LEFT 0", "XREADGROUP GROUP g c BLOCK 0 STREAMS s >"
@@ -149,6 +150,7 @@ def test_expired_keys_are_hidden_but_kept_until_the_promotion(fleet):
     assert not any(map(contents_of, fleet.worlds.values()))
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_the_role_changes_while_writes_are_paused(fleet):
     run(fleet, "CLIENT PAUSE 100000 WRITE")
     writers = [start(fleet, "SET a 1"), start(fleet, "MSET a 1 b 1"), start(fleet, "MSET a 1 b 1", node=2)]
@@ -159,6 +161,7 @@ def test_the_role_changes_while_writes_are_paused(fleet):
     assert [str(each.replies()[0]) for each in writers] == [READ_ONLY] * 3
 
 
+@pytest.mark.slow
 def test_a_node_that_has_missed_the_promotion_accepts_writes_when_it_reconnects():
     fleet = GatewayFleet(FourShardWorld)
     apply(fleet, role=Role.STANDBY)

@@ -127,6 +127,7 @@ def test_a_result_beyond_the_limit_is_not_encoded_and_causes_one_full_copy(limit
     assert limited("INCR n", f"BITOP NOT {B} {A}", "INCR n").count(INSTALL) == 1
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("name", ["RENAME", "COPY"])
 def test_a_value_beyond_the_limit_moves_in_portions(limited, name, monkeypatch):
     monkeypatch.setattr(staged_values, "STAGED_BYTES", 50_000)

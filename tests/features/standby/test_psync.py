@@ -172,6 +172,7 @@ def test_nor_does_it_get_one_in_a_payload(write):
     assert (replica.written(), replica.client.closed) == ([], True)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("write", ["RESTORE", "VLOAD"])
 def test_a_replica_gets_vector_sets_as_commands_but_never_in_a_payload_or_snapshot(write):
     cluster = Cluster(repl_modules="yes")

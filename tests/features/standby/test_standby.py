@@ -179,6 +179,7 @@ def test_after_a_forced_promotion_the_old_source_returns_only_by_discarding_its_
     assert (transfers(west), west("EXISTS lost"), east("EXISTS lost")) == (2, 0, 0)
 
 
+@pytest.mark.slow
 def test_a_new_cluster_at_the_sources_address_does_not_replace_the_data():
     regions, _, east = pair()
     regions.fleets["west"] = Regions(west="one shard").fleets["west"]

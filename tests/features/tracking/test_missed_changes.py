@@ -130,6 +130,7 @@ def test_a_migration_names_only_the_moved_keys_and_tracking_continues(topology: 
         assert named(client) == named(bcast) == sorted(keys)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_silent", [False, True])
 def test_losing_the_target_node_closes_the_client_and_then_invalidates_everything(
     fleet: Fleet, is_silent: bool
@@ -145,6 +146,7 @@ def test_losing_the_target_node_closes_the_client_and_then_invalidates_everythin
     assert target.replies() == [NULL_MESSAGE]
 
 
+@pytest.mark.slow
 def test_a_redirection_survives_the_upgrade_to_shared_leases(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     target = subscriber(fleet, 2)
     with monkeypatch.context() as patch:

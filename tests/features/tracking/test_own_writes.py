@@ -56,6 +56,7 @@ def test_a_blocked_move_to_the_key_invalidates_the_read() -> None:
     assert say(fleet, client, "MULTI", "GETDEL a", "RPUSH b x", "EXISTS a", "EXEC")[-1] == invalidated("a")
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("topology", TOPOLOGIES)
 @pytest.mark.parametrize("write_call", ["INCR a", "EVAL redis.call('INCR','a') 1 a"])
 def test_noloop_reports_the_equal_write_that_aborts_a_transaction(topology: str, write_call: str) -> None:

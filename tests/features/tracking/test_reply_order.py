@@ -102,6 +102,7 @@ def test_a_redirected_invalidation_precedes_the_reply(node: int) -> None:
     assert order.first(writer) > order.first(target)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("delay", range(4))
 def test_two_held_writers_get_each_others_invalidations_first(delay: int) -> None:
     fleet = start_fleet("follower", **SHARED)

@@ -106,6 +106,7 @@ def test_a_recovered_reply_is_invalidated_although_no_link_broke(form: str, is_s
     assert client.replies() == [[1, None] if form == "{}" else [[1, None]], ALL]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("command", ["EVAL", "EVAL_RO"])
 def test_declared_keys_are_tracked_in_a_relaxed_pipeline(command: str) -> None:
     fleet, keys = start_fleet("eight shards", pipeline_order="relaxed"), "abcdefgh"

@@ -117,6 +117,7 @@ def test_nodes_with_the_same_file_apply_a_change_once(users: Users, by: str) -> 
     assert accepting(restart_all(fleet, *users.options), "a", "app") == []
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_a_file_saved_in_isolation_is_no_edit(users: Users) -> None:
     fleet = users.found("")
     administer(fleet, 1, "ACL SETUSER app on >a")
@@ -209,6 +210,7 @@ def test_requirepass_replaces_a_password_that_is_no_longer_declared(users: Users
         assert (accepting(fleet, "old"), len(accepting(fleet, "new"))) == ([], size)
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_a_file_that_returns_instead_of_requirepass_protects_the_default_user(users: Users) -> None:
     fleet = users.found(f"user default on #{hash_password(b'old').decode()} {ALL}\n", 1)
     assert accepting(restart_all(fleet, "--requirepass", "new"), "old") == []
@@ -216,6 +218,7 @@ def test_a_file_that_returns_instead_of_requirepass_protects_the_default_user(us
     assert (accepting(fleet, "new"), accepting(fleet, "old")) == ([], [1])
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_omitting_a_file_does_not_enable_the_default_user(users: Users) -> None:
     fleet = restart_all(users.found(f"user default off >old {ALL}\n", 1), "--requirepass", "new")
     assert accepting(fleet, "new") == accepting(fleet, "old") == []

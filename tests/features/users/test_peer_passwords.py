@@ -63,6 +63,7 @@ def test_a_more_open_node_is_named_until_it_has_a_password(fleet: Fleet, caplog:
     assert node_report(fleet[2].node).problems == []
 
 
+@pytest.mark.slow
 def test_a_replicated_change_causes_no_warning(caplog: pytest.LogCaptureFixture) -> None:
     administer(founded(3, *OPTIONS), 2, "ACL SETUSER default >pw", "ACL SETUSER default nopass")
     assert "without a password" not in caplog.text

@@ -47,6 +47,7 @@ def test_a_file_without_the_default_user_does_not_open_it(tmp_path: Path) -> Non
     assert world.node.users.requires_auth
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("name", ["SAVE", "LOAD"])
 def test_the_file_commands_need_an_aclfile(name: str) -> None:
     assert "not configured to use an ACL file" in str(World().connect()("ACL", name))

@@ -210,6 +210,7 @@ def test_a_node_login_needs_the_key_and_a_fresh_nonce(secret: bytes) -> None:
     assert "WRONGPASS" in str(client(*LOGIN, proof))
 
 
+@pytest.mark.slow
 def test_restricting_the_default_user_needs_a_peer_key(fleet: Fleet) -> None:
     keyless = started()
     assert run(keyless, 2, "ACL SETUSER app on") == [b"OK"]

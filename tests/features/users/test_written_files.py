@@ -117,6 +117,7 @@ def test_a_rewrite_that_would_conflict_with_the_command_line_fails(tmp_path: Pat
     assert not path.read_text()
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("source", "command"), [("none", REWRITE), ("none, aclfile", SAVE)])
 def test_any_accepted_name_and_pattern_is_read_back(tmp_path: Path, source: str, command: str) -> None:
     random, fleet = Random(1), found(tmp_path, source, "alone")

@@ -30,6 +30,7 @@ def are_errors(replies: list[object]) -> list[bool]:
     return [isinstance(reply, ReplyError) for reply in replies]
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_deleting_a_user_closes_only_its_connections(place: Place) -> None:
     idle, blocked, subscriber, other = map(place.connect, ("app", "app", "app", "root"))
     place.run(blocked, "BLPOP ok 0", "SET ok2 late")

@@ -88,6 +88,7 @@ def test_runs_stay_in_order_among_forwarded_commands() -> None:
     assert outcomes[0] == outcomes[1]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("before", ["SET a v", "GET a"], ids=["forwarded", "waits for a read index"])
 @pytest.mark.parametrize(("line", "name"), [("SET a", b"set"), ("CLIENT GETNAME a", b"client|getname")])
 def test_a_follower_counts_a_deferred_invalid_command_once(fleet: Fleet, before: str, line: str, name: bytes) -> None:

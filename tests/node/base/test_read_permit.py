@@ -134,6 +134,7 @@ def test_a_restarted_node_ignores_responses_to_requests_from_before_the_restart(
     assert reported == []
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("place", [1, 2])
 def test_commands_that_waited_for_a_read_index_get_a_new_time_slice(fleet: Fleet, place: int) -> None:
     """The previous time slice has long expired, but the pipeline still continues as one batch."""

@@ -162,6 +162,7 @@ def test_only_the_clients_with_a_stuck_call_in_a_shared_batch_get_the_error(flee
     assert (served.closed, stuck.closed) == (False, True)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("node", [2, 1], ids=["at the leader", "forwarded"])
 def test_a_write_that_is_never_applied_has_an_unknown_outcome(fleet, node):
     with no_commits(fleet, 2, 1):

@@ -133,6 +133,7 @@ FILTERS: dict[str, tuple[Callable[[Client], str], str]] = {
 }
 
 
+@pytest.mark.slow(quick_cases=11)
 @pytest.mark.parametrize("skip_me", ["", " SKIPME yes", " SKIPME no"])
 @pytest.mark.parametrize("name", FILTERS)
 def test_kill_closes_exactly_those_that_match_every_filter(world: World, name: str, skip_me: str) -> None:

@@ -45,6 +45,7 @@ def test_a_read_only_script_stays_cached_until_script_flush(client: Client) -> N
 NOT_BUSY = "NOTBUSY No scripts in execution right now."
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize(
     ("line", "text"),
     [

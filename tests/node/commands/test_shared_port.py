@@ -148,6 +148,7 @@ def test_a_pause_holds_the_clients_of_all_processes(server: Server) -> None:
     assert client.replies() == [b"OK"]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_transactions_on_every_route_see_all_processes(server: Server, protocol: int) -> None:
     clients = [server.connect(node) for node in (1, 2, 3)]

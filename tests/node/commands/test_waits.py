@@ -81,6 +81,7 @@ def test_client_unblock_ends_a_wait(fleet: Fleet, node: int) -> None:
     assert client.replies() == [ReplyError("UNBLOCKED client unblocked via CLIENT UNBLOCK")]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("node", [1, 2])
 def test_a_wait_ends_when_no_leader_is_found(fleet: Fleet, node: int) -> None:
     fleet.pass_time(1000)
@@ -201,6 +202,7 @@ def test_waitaof_waits_for_room_in_the_log() -> None:
     assert client.replies() == [[1, 2]]
 
 
+@pytest.mark.slow
 def test_a_wait_that_times_out_as_its_node_is_removed_gets_a_reply(fleet: Fleet) -> None:
     """The node has applied its own removal, and checks leadership only after its disk write completes."""
     client, writer = fleet[1].connect(), fleet[1].connect()

@@ -20,6 +20,7 @@ def resolve(fleet: Fleet, node: int, command: str, *before: str) -> Resolved:
     )
 
 
+@pytest.mark.slow(quick_cases=3)
 @pytest.mark.parametrize(
     ("node", "command", "where"),
     [

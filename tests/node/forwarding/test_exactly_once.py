@@ -324,6 +324,7 @@ def test_an_entry_has_no_more_replies_than_a_shard_keeps():
     assert max(sizes) < reply_cache.MAX_BYTES
 
 
+@pytest.mark.slow
 def test_a_script_that_the_disk_has_refused_is_not_recorded_as_executed(monkeypatch):
     monkeypatch.setattr(shard, "BATCH_BYTES", 1)
     fleet = sharded_fleet("remote")

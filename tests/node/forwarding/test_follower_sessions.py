@@ -252,6 +252,7 @@ def test_a_client_that_wants_no_replies_gets_none_from_a_transaction(fleet: Flee
     assert any(b"REPLY" in line for line in monitor.replies())
 
 
+@pytest.mark.slow
 def test_a_held_transaction_executes_whole_when_its_node_becomes_leader(fleet: Fleet) -> None:
     client = fleet[2].connect()
     fleet.kill(1)

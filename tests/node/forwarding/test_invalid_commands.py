@@ -133,6 +133,7 @@ def test_the_rest_of_a_disconnected_clients_pipeline_is_dropped(fleet: Fleet) ->
     assert say(fleet, fleet[1].connect(), "GET n") == [b"1"]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("node", [1, 2], ids=["leader", "follower"])
 @pytest.mark.parametrize(
     "lines", [["GET k", "NOSUCH"], ["NOSUCH a"], [f"PING {'x' * 50}"]], ids=["mixed", "invalid", "ping"]

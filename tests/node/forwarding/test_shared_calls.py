@@ -79,7 +79,7 @@ def test_scripts_are_one_request_and_fail_separately(setup):
     assert len(setup.requests) == 1
 
 
-@pytest.mark.slow(quick_cases=2)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("lines", [["GET {a}k"], [POP], ["GET {a}k", "DEL {a}k"]])
 def test_a_lone_client_sends_its_own_request_in_the_same_tick(setup, lines):
     setup.clients[0].ask(*lines)

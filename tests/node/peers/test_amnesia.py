@@ -238,6 +238,7 @@ def test_nodes_that_lost_nothing_are_not_marked_amnesiac() -> None:
     all_alike(fleet)
 
 
+@pytest.mark.slow
 def test_in_a_two_node_cluster_the_amnesiac_votes_for_the_intact_node() -> None:
     fleet = Fleet(2)
     fleet.elect(1)

@@ -110,6 +110,7 @@ def test_a_restarted_node_is_admitted_immediately(fleet: Fleet) -> None:
     assert answer_of(greet(node(2, "second"), here)) == "b'OK'"
 
 
+@pytest.mark.slow
 def test_a_waiting_process_is_admitted_once_the_old_one_disconnects(fleet: Fleet) -> None:
     here = fleet[1]
     first = greet(node(2, "first"), here)
@@ -265,6 +266,7 @@ def test_reports_from_a_disconnected_peer_are_ignored(fleet: Fleet, third: Clien
     assert answer_of(second) == "b'OK'"
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("here", "there", "stays"), [("a", "b", True), ("b", "a", False)])
 def test_both_peers_break_a_tie_between_two_clones_the_same_way(
     fleet: Fleet, third: Client, here: str, there: str, *, stays: bool

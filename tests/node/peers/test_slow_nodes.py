@@ -307,6 +307,7 @@ def test_the_view_and_the_metrics_name_the_node_and_the_cause(with_slow_node):
     assert [labels for labels, value in family.samples if value] == [("3", DISK)]
 
 
+@pytest.mark.slow
 def test_a_slow_node_is_the_last_choice_as_a_leader(with_slow_node):
     fleet = with_slow_node
     assert [*map(str, run(fleet, "REDRAFT TRANSFER-SHARD 1 3"))] == ["ERR node 3 cannot lead while its disk is slow"]

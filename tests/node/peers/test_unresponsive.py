@@ -48,6 +48,7 @@ def test_a_job_stays_in_its_list_while_the_only_worker_is_silent(fleet, gateway)
     assert worker.replies() == [[b"jobs", b"a"]]
 
 
+@pytest.mark.slow
 def test_workers_keep_their_order_through_a_silence(fleet, gateway):
     workers = [blocked(fleet, world) for world in (gateway, fleet[1], gateway, fleet[2])]
     silence(fleet, gateway)

@@ -96,6 +96,7 @@ def test_a_dead_outsider_gets_no_turn_as_the_witness() -> None:
         assert 5 in informed_of(fleet, 1)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("election_timeout", [500, 1000, 5000])
 def test_all_outsiders_know_within_half_a_second_although_most_ticks_are_minor(election_timeout: int) -> None:
     fleet = fleet_after_ping(nodes=6, election_timeout=election_timeout)

@@ -260,6 +260,7 @@ def test_the_new_leader_serves_the_longest_blocked_client_first(fleet: Fleet, le
         assert client.replies() == [[b"l", b"%d" % number]]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("node", [1, 2, 3])
 def test_a_blocked_pop_keeps_its_remaining_timeout_on_the_new_leader(fleet: Fleet, node: int) -> None:
     client = fleet[node].connect()
@@ -357,6 +358,7 @@ def test_a_wait_with_an_invalid_timeout_is_rejected_by_the_next_leader(fleet: Fl
     assert str(reply).startswith("ERR ")
 
 
+@pytest.mark.slow
 def test_a_wait_without_any_response_has_an_unknown_outcome(fleet: Fleet) -> None:
     client = fleet[1].connect()
     say(fleet, client, "BLPOP l 0")

@@ -176,6 +176,7 @@ def test_slewing_backwards_keeps_the_clock_monotonic(settled: Fleet) -> None:
         last = found
 
 
+@pytest.mark.slow
 def test_an_even_split_of_four_clocks_causes_no_slewing() -> None:
     fleet = Fleet(4)
     fleet.elect()
@@ -524,6 +525,7 @@ def test_clock_readings_piggyback_on_other_frames(settled: Fleet) -> None:
     assert reported == 2
 
 
+@pytest.mark.slow
 def test_a_paused_peer_clock_is_eventually_detected(settled: Fleet) -> None:
     settled[3].clock.ns -= 20_000 * MS  # the clock stopped while its machine was paused ...
     wall(settled, 3, 20_000)  # ... and its wall clock was set

@@ -56,6 +56,7 @@ def test_a_leader_without_a_lease_evicts() -> None:
     assert 50_000 < fleet[3].node.shards[0].shard.keyspace.memory_bytes() <= 100_000
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("node", [1, 2])
 def test_a_leader_without_a_lease_refuses_writes_when_memory_is_full(node: int) -> None:
     fleet = without_leases()

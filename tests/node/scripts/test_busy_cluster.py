@@ -77,6 +77,7 @@ class Blocked:
                     self._fleet[to].node.peer_input.receive_frame(sender, decode_frame(data))
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("line", ["GET k", "INCR k", "BLPOP k 0", "XREAD BLOCK 0 STREAMS k $", "WATCH k", "DBSIZE"])
 def test_commands_at_a_follower_get_busy_and_are_never_executed(fleet: Fleet, line: str) -> None:
     blocked, client = Blocked(fleet, 1), fleet[2].connect()

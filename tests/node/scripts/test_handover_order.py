@@ -77,6 +77,7 @@ def test_a_relaxed_pipeline_of_scripts_is_one_transaction_and_later_ones_need_no
     assert (say(fleet, client, *later), statistics.commits) == ([2, 2, 2, 2, [0]], 1)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("order", "before", "change"),
     [

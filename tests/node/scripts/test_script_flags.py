@@ -92,6 +92,7 @@ def asked(fleet: Fleet, client: Client, milliseconds: int, *calls: tuple[str, ..
     return [str(each).split(" script: ")[0].split(" no leader")[0] for each in client.replies()]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("node", [1, 2])
 def test_allow_stale_runs_where_others_are_refused_and_sees_no_data(fleet: Fleet, node: int) -> None:
     client, sha = left_alone(fleet, node), sha1(LENIENT.encode())

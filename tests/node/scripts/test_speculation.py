@@ -185,6 +185,7 @@ def test_a_transaction_fails_when_a_script_has_changed_what_it_watches(fleet: Fl
     assert say(fleet, watcher, "GET k") == [b"5"]
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("ticks", range(6))
 def test_a_write_batched_after_a_script_invalidates_earlier_watches(fleet: Fleet, ticks: int) -> None:
     watcher, other = fleet[1].connect(), fleet[1].connect()

@@ -37,6 +37,7 @@ def refuse(world: World, client: Client) -> Any:
     return client.replies()
 
 
+@pytest.mark.slow(quick_cases=7)
 @pytest.mark.parametrize("kind", [World, FourShardWorld])
 @pytest.mark.parametrize("change", CHANGES)
 def test_a_refused_transaction_does_not_affect_pipelined_commands(kind: type[World], change: str) -> None:

@@ -48,6 +48,7 @@ def test_acknowledged_writes_survive_a_crash(world: World, client: Client) -> No
     assert world.connect()("GET key") == b"value"
 
 
+@pytest.mark.slow
 def test_others_do_not_see_a_write_that_is_not_durable(world: World, client: Client, other: Client) -> None:
     assert client("SET key old") == b"OK"
     world.hold = True

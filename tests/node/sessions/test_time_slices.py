@@ -111,7 +111,7 @@ def test_writes_that_traverse_large_values_take_one_tick_each(world: World, clie
         assert len(client.replies()) == 1
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("ticks", range(5))
 def test_a_follower_forwards_slow_writes_one_by_one_even_to_a_new_leader(fleet: Fleet, ticks: int) -> None:
     client, leader = fleet[3].connect(), fleet[1].node
@@ -253,6 +253,7 @@ def test_nothing_overtakes_the_rest_of_a_preempted_run(node: int) -> None:
     assert client.replies() == [b"1", 1, 1, b"OK", b"end", 1, b"3"]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("first", "commands"),
     [

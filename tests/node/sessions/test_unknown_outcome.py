@@ -41,6 +41,7 @@ def test_the_mode_can_be_set_per_connection(fleet: Fleet) -> None:
     assert [[str(each)[:8] for each in client.replies()] for client in clients] == [["UNKNOWN "], [], ["UNKNOWN "]]
 
 
+@pytest.mark.slow
 def test_writes_to_a_leader_without_quorum_close_the_connection(fleet: Fleet) -> None:
     """The pipeline spans several batches, and a client of another node gets its own reply."""
     client, other = connect(fleet, 1), fleet[1].connect()

@@ -42,6 +42,7 @@ def passing(fleet: Fleet, requests: list[str]) -> list[str]:
     return [request for request, client in clients.items() if len(client.replies()) > request.count(";")]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("layout", ["one shard", *LAYOUTS])
 def test_only_changes_to_data_and_messages_wait(layout):
     fleet = Fleet(1) if layout == "one shard" else sharded_fleet(layout)

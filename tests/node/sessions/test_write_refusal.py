@@ -89,6 +89,7 @@ def test_relaxed_and_cluster_aware_pipelines_continue(fleet, setup):
     assert client.replies() == [FAILED, 1]
 
 
+@pytest.mark.slow
 def test_a_refused_write_does_not_wait_for_a_frozen_slot(fleet):
     client = stalled(fleet)
     say(fleet, client, f"SET {A} 5", f"INCR {B}")
@@ -99,6 +100,7 @@ def test_a_refused_write_does_not_wait_for_a_frozen_slot(fleet):
     assert client.replies() == [FAILED, REFUSED]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("closes", [False, True])
 def test_a_proxy_refuses_only_the_rest_of_its_request(fleet, closes):
     client = stalled(fleet, *["CLIENT ON-UNKNOWN-OUTCOME CLOSE"] * closes, node=2)

@@ -49,6 +49,7 @@ def test_a_leader_that_is_not_stalled_must_send_raft_heartbeats() -> None:
     assert not follows(fleet, [pulse(fleet, n, 0) for n in range(60)])
 
 
+@pytest.mark.slow
 def test_repeated_stalls_without_heartbeats_are_not_tolerated_forever() -> None:
     fleet = leading()
     assert not follows(fleet, [pulse(fleet, n // 2, 150) for n in range(60)])

@@ -45,6 +45,7 @@ def real_frames(fleet: Fleet) -> list[bytes]:
     return found
 
 
+@pytest.mark.slow
 def test_the_fuzz_corpus_consists_of_valid_frames(fleet: Fleet) -> None:
     link = frame_link(fleet[2].node, NodeId(1))
     link.receive(b"".join(framed(msgspec.msgpack.encode(decode_frame(data))) for data in real_frames(fleet)))
@@ -104,6 +105,7 @@ def test_a_link_that_carries_garbage_is_closed(fleet: Fleet, data: bytes) -> Non
     assert fleet[2].connect()("PING") == b"PONG"
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize(
     "commands",
     [

@@ -33,6 +33,7 @@ def test_nodes_that_are_unknown_or_do_not_serve_the_kind_are_left_out(fleet):
     assert ask(fleet, [9]) == [{}]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("end_wait", [lambda fleet: fleet.cut(3), lambda fleet: fleet.pass_time(300)])
 def test_a_lost_link_or_a_timeout_ends_the_wait_and_a_late_answer_is_ignored(fleet, end_wait):
     held = []

@@ -108,6 +108,7 @@ def with_image(path: Path, index: int, *, log_start: int = 0, is_damaged: bool =
     return path
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("index", "last"), [(2, 9), (2, 6), (5, 5), (7, 8)])
 def test_an_intact_image_replaces_a_corrupt_one_and_the_best_log_is_kept(tmp_path: Path, index: int, last: int) -> None:
     ends = {FIRST: (9, 1), SECOND: (1, 1)}

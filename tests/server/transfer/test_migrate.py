@@ -63,7 +63,7 @@ class Carrier(MigrateRunner):
         return replies
 
 
-@pytest.mark.slow(quick_cases=5)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("breaks", [False, True])
 @pytest.mark.parametrize(
     "write",

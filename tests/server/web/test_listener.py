@@ -164,6 +164,7 @@ async def test_an_internal_error_is_reported_and_the_next_request_is_served(
     assert caplog.text.count("RuntimeError: a bug") == 1
 
 
+@pytest.mark.slow
 async def test_a_closed_https_connection_is_freed(nursery: trio.Nursery, tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     certificate, key = authority.issue("node")

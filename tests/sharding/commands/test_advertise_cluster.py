@@ -14,6 +14,7 @@ from support.world import Client
 DISABLED = "ERR This instance has cluster support disabled"
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("node", [1, 2])
 def test_the_cluster_is_hidden_on_every_path(node: int) -> None:
     fleet = started(world=PartiallyReplicatedWorld, advertise_cluster="no")

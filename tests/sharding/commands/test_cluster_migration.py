@@ -123,6 +123,7 @@ def test_a_task_covers_only_slots_that_are_not_already_migrating(fleet: Fleet) -
     assert ask(fleet, 1, "IMPORT 5001 5002") == second, "the one that ends last"
 
 
+@pytest.mark.slow
 def test_a_task_is_reported_before_its_new_shard_exists_locally(fleet: Fleet) -> None:
     config = fleet[3].node.config
     config.add_version(config.metadata.after(SplitShard(GroupId(1), (((0, 99),),), 0)))

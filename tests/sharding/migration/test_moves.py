@@ -388,6 +388,7 @@ def test_slots_transferred_to_a_shard_that_does_not_exist_locally_are_frozen(fle
     assert {slot_map.shard_indexes[key_slot(key.encode())] for key in keys} == {FROZEN}
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("pattern", ["*", "key-*"])
 def test_a_scan_returns_each_key_once_with_non_contiguous_slots(fleet: Fleet, pattern: str) -> None:
     client = fleet[3].connect()

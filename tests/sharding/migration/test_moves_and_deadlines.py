@@ -46,6 +46,7 @@ def test_a_slow_chunk_does_not_shift_expiry_times(fleet: Fleet) -> None:
     assert say(fleet, client, *[f"PEXPIRETIME {key}" for key in KEYS]) == [deadline_ms] * len(KEYS)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("ahead_ms", [-5000, 5000])
 def test_a_ttl_is_preserved_between_shards_with_different_clocks(fleet: Fleet, ahead_ms: int) -> None:
     client, clocks = fleet[3].connect(), fleet[1].node.shards[0].clocks

@@ -84,17 +84,20 @@ def trusting_its_old_route():
         yield
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("kind", ["gateway", "member"])
 def test_reads_that_a_lock_has_returned_follow_their_keys(kind):
     assert Site(kind).meet_a_lock_then_move([f"GET {B}"], [f"GET {OTHER}"]) == [[b"1"], [b"2"]]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("kind", ["gateway", "member"])
 def test_a_leader_does_not_trust_the_route_of_a_read(kind):
     with trusting_its_old_route():
         assert Site(kind).meet_a_lock_then_move([f"GET {B}"], [f"GET {OTHER}"]) == [[b"1"], [b"2"]]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("kind", ["gateway", "member"])
 def test_writes_that_a_lock_has_returned_follow_their_keys(kind):
     site = Site(kind, pipeline_order="relaxed")
@@ -158,6 +161,7 @@ def test_a_permit_ends_with_the_leadership():
     assert not shard_ctx.check.allows(client.session, [[b"GET", B.encode()]], permit)
 
 
+@pytest.mark.slow
 def test_a_command_fails_in_time_if_the_map_and_the_log_keep_disagreeing():
     fleet = sharded_fleet()
     world, shard = fleet[2], fleet[2].node.shards[1].shard

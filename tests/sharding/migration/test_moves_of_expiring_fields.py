@@ -52,6 +52,7 @@ def test_ttls_are_preserved_between_shards_with_different_clocks(fleet: Fleet, a
     fleet[1].node.shards[0].shard.keyspace.check()
 
 
+@pytest.mark.slow(quick_cases=1)
 @SIZES
 def test_expired_fields_do_not_return_at_a_destination_whose_clock_is_behind(fleet: Fleet, count: int) -> None:
     skew_destination(fleet, -900)

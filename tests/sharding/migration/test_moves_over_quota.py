@@ -42,6 +42,7 @@ def keys_here(fleet: Fleet) -> int:
     return fleet[1].node.shards[0].shard.keyspace.databases[0].size
 
 
+@pytest.mark.slow
 def test_keys_stay_at_the_source_while_the_destination_is_out_of_memory(fleet: Fleet) -> None:
     client, leader = fleet[3].connect(), fleet[1].node
     assert say(fleet, client, *[f"SET {key} {'v' * 500}" for key in KEYS]) == [b"OK"] * len(KEYS)
@@ -59,6 +60,7 @@ def test_keys_stay_at_the_source_while_the_destination_is_out_of_memory(fleet: F
     assert say(fleet, client, f"GET {KEYS[0]}") == [b"new"]
 
 
+@pytest.mark.slow
 def test_a_migration_proceeds_if_the_destination_can_evict(fleet: Fleet) -> None:
     client, leader = fleet[3].connect(), fleet[1].node
     assert say(fleet, client, *[f"SET {key} {'v' * 500}" for key in KEYS]) == [b"OK"] * len(KEYS)

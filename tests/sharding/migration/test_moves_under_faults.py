@@ -175,6 +175,7 @@ def test_a_transaction_that_cannot_be_forwarded_stays_open_during_a_migration(fl
     node.check()
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("is_cut", "message"), [(False, "is on its way to another shard"), (True, "no leader was found")]
 )

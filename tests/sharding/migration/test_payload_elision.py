@@ -110,6 +110,7 @@ def test_two_local_shards_share_the_memory_of_migrating_strings() -> None:
         assert world.node.shards[0].shard.keyspace.databases[0].peek(key) is value
 
 
+@pytest.mark.slow
 def test_a_restart_does_not_depend_on_deleted_source_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     fleet = filled(fleet_of_four())
     sent = listen(fleet, monkeypatch)

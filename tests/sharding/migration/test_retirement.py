@@ -46,6 +46,7 @@ def split_fleet(size=3, **settings):
     return fleet
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("kept", "retired"), [(1, 2), (2, 1)])
 def test_a_merge_undoes_a_split(kept, retired):
     fleet = split_fleet()

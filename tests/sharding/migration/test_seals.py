@@ -86,6 +86,7 @@ def test_a_new_leader_rejects_an_all_slots_sub_request_accepted_before_a_seal(na
     assert answer_of_a_late_heir((name,)).refused
 
 
+@pytest.mark.slow
 def test_an_all_slots_command_fails_if_earlier_commands_of_its_request_have_run() -> None:
     answer = answer_of_a_late_heir((b"INCR", OTHER.encode()), (b"FLUSHALL",), (b"INCR", OTHER.encode()))
     first, error, last = answer.data.splitlines()

@@ -185,6 +185,7 @@ def test_members_and_gateways_follow_the_settings_and_differences_are_reported()
     assert fleet[2].settings.once_window == gateway.settings.once_window == 3600
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("settings", "copies"), [({"replicas": 1}, 3), ({"min_replicas_to_write": 3}, 4)])
 def test_recommended_keeps_the_replicas_that_writes_need(settings, copies):
     fleet = cluster(5, **settings)

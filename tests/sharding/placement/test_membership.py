@@ -117,6 +117,7 @@ def test_a_new_node_knows_its_peers_when_no_initial_member_remains() -> None:
     assert members.peer_addresses() == members.initial_addresses
 
 
+@pytest.mark.slow
 def test_a_change_without_quorum_fails_with_an_error(fleet: Fleet) -> None:
     client = fleet[1].connect()
     fleet.cut(1)

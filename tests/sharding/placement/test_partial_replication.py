@@ -1264,6 +1264,7 @@ def test_a_sole_replica_resumes_from_a_copy_after_hearing_from_all_nodes() -> No
     assert fleet[2].node.network.state_loss.status() == ""
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("down", "max_ms"), [((), 100), ((1, 3), 2500)], ids=["all are up", "all others are down"])
 def test_a_sole_replica_leads_soon_after_startup(down: tuple[int, ...], max_ms: int) -> None:
     fleet = fleet_of_singles()

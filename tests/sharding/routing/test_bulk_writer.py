@@ -46,6 +46,7 @@ def test_it_stops_at_an_error_or_when_the_client_leaves() -> None:
     assert not fleet[1].node.registry.sub_sessions
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("node", [1, 2])
 def test_it_finishes_with_a_single_shard(node: int) -> None:
     fleet = Fleet()

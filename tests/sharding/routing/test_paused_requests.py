@@ -120,6 +120,7 @@ def test_a_write_stall_drops_nothing_until_a_pause_begins(node):
         assert loader.replies() == expected
 
 
+@pytest.mark.slow
 def test_writes_continue_when_a_write_stall_ends_while_pops_are_held():
     fleet = GatewayFleet(OneShardWorld)
     pause = fleet[1].node.clients.pause

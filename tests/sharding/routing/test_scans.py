@@ -23,6 +23,7 @@ def test_a_cursor_is_valid_on_every_node(fleet: Fleet) -> None:
     assert (end, len(first), len(found), len({*first, *found})) == (b"0", 20, 40, 60)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("seed", range(tries(2)))
 def test_a_scan_outlives_leaders_restarts_and_other_scans(fleet: Fleet, seed: int) -> None:
     rng = random.Random(seed)
@@ -64,6 +65,7 @@ def one_key_per_shard(layout: str) -> Fleet:
     return fleet
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_a_call_continues_into_the_next_shard_until_count_is_met(layout: str) -> None:
     fleet = one_key_per_shard(layout)

@@ -160,6 +160,7 @@ def test_sort_with_an_invalid_argument_is_not_logged_on_another_shard(fleet: Fle
         assert [shard_ctx.shard.applied.index for shard_ctx in shards if shard_ctx.shard_index != place] == logged
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("words", ["SORT {key} STORE store ALPHA", "GEORADIUS {key} 1 1 9 m STORE store ASC"])
 @before_transactions
 def test_a_destination_key_named_like_an_option_is_routed_correctly(fleet: Fleet, words: str) -> None:
@@ -350,6 +351,7 @@ def test_a_disconnect_during_scatter_gather_leaks_no_state(fleet: Fleet) -> None
     assert not fleet[3].node.registry.sub_sessions
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_a_leaderless_shard_fails_the_whole_command_in_time(fleet: Fleet) -> None:
     fleet.kill(1)
     fleet.kill(2)
@@ -361,6 +363,7 @@ def test_a_leaderless_shard_fails_the_whole_command_in_time(fleet: Fleet) -> Non
     assert after == b"PONG"
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_leaders_are_balanced_across_nodes_and_stay_put(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leader_balancer, "MIN_TENURE_NS", 2_000_000_000)
     fleet.pass_time(4000)

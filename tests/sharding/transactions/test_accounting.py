@@ -49,7 +49,7 @@ def test_the_clients_node_counts_as_a_single_shard_does(fleet):
     assert counts(lambda *lines: say(fleet, client, *lines)) == counts(World().connect().pipeline)
 
 
-@pytest.mark.slow(quick_cases=2)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("other", [f"GET {A}", f"SET {A} 1", f"SETRANGE {A} 0 x"], ids=["read", "write", "speculative"])
 def test_a_slow_command_is_logged_once_with_its_client(fleet, monkeypatch, other):
     for world in fleet.worlds.values():

@@ -132,7 +132,7 @@ def assert_served_in_order(fleet, waiters):
     assert not has_waiters(fleet)
 
 
-@pytest.mark.slow(quick_cases=2)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("event", ["", "migration", "old level"])
 def test_workers_with_the_same_keys_share_placeholders_and_keep_their_order(fleet, event, monkeypatch):
     if event == "old level":
@@ -288,6 +288,7 @@ def test_a_placeholder_is_withdrawn_by_a_node_that_does_not_know_the_leader():
     assert not has_waiters(fleet)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("ending", ["UNBLOCK", "KILL ID"])
 def test_ending_a_wait_at_any_step_loses_no_element(ending):
     fleet, outcomes = sharded_fleet("remote"), set()

@@ -46,6 +46,7 @@ def test_an_exact_move_lets_smaller_needs_pass_and_keeps_its_position(fleet):
     assert (exact.replies(), later.replies()) == ([[b"3", b"4", b"5"]], [[A.encode(), b"6"]])
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize(
     "growth", [f"LPUSHX {A} 0", f"LINSERT {A} AFTER 1 0", f"LMOVE {C} {A} LEFT LEFT", f"SORT {C} STORE {A}"]
 )
@@ -132,7 +133,7 @@ def draw_wait(fleet, random):
     ]
 
 
-@pytest.mark.slow(quick_cases=4)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("seed", range(tries(3)))
 def test_random_waiters_get_what_a_model_gives_them(fleet, seed):
     random = Random(seed)
@@ -159,7 +160,7 @@ def test_random_waiters_get_what_a_model_gives_them(fleet, seed):
             assert sorted(run(fleet, f"LRANGE {name} 0 -1")[0]) == sorted(elements), step
 
 
-@pytest.mark.slow(quick_cases=4)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("seed", range(tries(3)))
 def test_racing_waiters_lose_no_element_and_miss_no_wakeup(fleet, seed, caplog):
     random = Random(seed)

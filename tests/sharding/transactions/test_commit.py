@@ -89,6 +89,7 @@ def test_watches_cover_all_their_shards_and_end_with_exec(fleet, changed):
     assert not any(each.watches.watchers for world in fleet.worlds.values() for each in world.node.shards)
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_only_one_of_two_watchers_in_a_batch_commits(fleet):
     clients = [fleet[1].connect(), fleet[1].connect()]
     for client in clients:
@@ -140,6 +141,7 @@ def test_a_crash_at_any_step_leaves_all_or_nothing_and_no_lock(layout, victim):
     assert outcomes == ({1, 2} if victim == 1 else {2})
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("layout", "followers"), [("replicated", 1), ("remote", 0)])
 def test_wait_inside_a_transaction_counts_the_majority_at_every_node(layout, followers):
     fleet = sharded_fleet(layout)

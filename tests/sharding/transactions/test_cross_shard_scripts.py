@@ -250,6 +250,7 @@ def test_a_script_sent_to_one_node_is_known_everywhere_until_flushed(fleet):
             assert [str(each)[:8] for each in replies] == [str(number) if is_known else "NOSCRIPT"] * 3
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_library_commands_see_each_other_in_a_transaction(fleet):
     for number, client in enumerate(connect_all(fleet)):
         lines = [f'FUNCTION LOAD "{LIBRARY}"', "FUNCTION LIST", "FUNCTION DUMP", f"FCALL both 1 {B} {C}"]
@@ -259,6 +260,7 @@ def test_library_commands_see_each_other_in_a_transaction(fleet):
         assert "not found" in str(say(fleet, client, f"FCALL both 1 {D}")[0])
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_once_wraps_writes_to_several_or_all_shards(fleet):
     for client in connect_all(fleet):
         lines = ["REDRAFT ONCE a FLUSHALL", f"REDRAFT ONCE b MSETNX {B} 1 {C} 2", f"REDRAFT ONCE c RENAME {C} {D}"]

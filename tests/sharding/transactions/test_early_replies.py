@@ -18,6 +18,7 @@ def fleet():
     return sharded_fleet()
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("lines", "reply"),
     [
@@ -68,6 +69,7 @@ def test_later_commands_without_keys_wait_for_the_commit(fleet, line):
     assert len(client.replies()) == 1
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("node", [1, 2])
 @pytest.mark.parametrize("keys", [B, f"{A} {B}"])
 def test_an_acknowledged_write_breaks_no_later_watch(fleet, node, keys):
@@ -157,6 +159,7 @@ def test_a_client_that_an_acknowledged_push_serves_cannot_be_unblocked(fleet):
     assert (other.replies(), waiter.replies()) == ([0], [[B.encode(), b"x"]])
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     "lines", [["REDRAFT CHANGES 1 FROM -"], ["MULTI", f"CLUSTER GETKEYSINSLOT {key_slot(A.encode())} 1", "EXEC"]]
 )

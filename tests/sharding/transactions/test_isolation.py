@@ -109,7 +109,7 @@ def test_a_lost_shard_leaves_no_other_client_in_doubt():
     assert other.replies() == [b"OK"]
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("waiting", [f"MSET {A} 2 {B} 2", "FLUSHALL"])
 def test_an_operation_behind_a_stalled_transaction_keeps_no_other_key(fleet, waiting):
     with prepared(fleet, f"MSET {B} 1 {C} 1"):
@@ -137,6 +137,7 @@ def test_a_broken_link_between_participants_leaves_no_doubt():
     assert run(fleet, f"MGET {A} {B}", node=3) == [[b"1", b"1"]]
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_a_locked_key_does_not_expire_but_its_neighbors_do(fleet):
     run(fleet, f"SET {B} 1 PX 100", f"SET {B2} 1 PX 100")
     with prepared(fleet, "MULTI", f"PERSIST {B}", f"SET {A} 1", "EXEC") as client:
@@ -246,6 +247,7 @@ def test_a_transaction_does_not_run_behind_its_failed_watch(in_doubt, keys, node
     assert (codes(replies)[0], replies[-1]) == ("CLUSTERDOWN", None)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("meanwhile", ["PING", "CONFIG RESETSTAT"])
 def test_a_script_that_keeps_its_time_finds_no_key_expired_after_it(monkeypatch, meanwhile):
     monkeypatch.setattr(coverage, "MOVING_TIME_EXTENSIONS", 0)
@@ -280,6 +282,7 @@ def test_a_locked_key_beside_hidden_slots_does_not_keep_expiry_busy():
         assert shard.raft.last_index - before <= 10
 
 
+@pytest.mark.slow
 def test_an_unprepared_lock_beside_hidden_slots_does_not_keep_expiry_busy():
     fleet = sharded_fleet("one node")
     run(fleet, f"SET {B2} 1 PX 10", f"SET {key_in(1, 'free')} 1 PX 260", f"SET {B} 1 PX 261")

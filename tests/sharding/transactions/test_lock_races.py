@@ -125,6 +125,7 @@ def test_a_client_is_not_in_doubt_because_of_a_chain_of_conflicts():
     assert clients[0].replies() == [b"OK"]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("count", [5, 40])
 def test_a_large_shared_batch_does_not_refuse_other_clients(count):
     fleet = sharded_fleet("remote")
@@ -259,6 +260,7 @@ def test_a_starved_command_holds_back_pushes_for_as_long_as_its_turn_is_renewed(
     assert not locks.is_wanted(KeySet(writes=queue))
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("order", ["strict", "relaxed"])
 @pytest.mark.parametrize(("name", "replies"), [("INCR", [2, 1]), ("GET", [b"1", None])])
 def test_a_turn_ends_at_once_if_more_input_sends_its_commands_another_way(order, name, replies):

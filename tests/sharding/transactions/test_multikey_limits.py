@@ -38,7 +38,7 @@ def test_a_large_collection_is_not_copied_to_use_a_few_members(fleet, monkeypatc
     assert max(sizes) == 3
 
 
-@pytest.mark.slow(quick_cases=2)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("line", [f"RENAME {B} {D}", f"SINTERCARD 2 {B} {C}"])
 def test_copying_too_much_refuses_the_whole_transaction(fleet, monkeypatch, line):
     monkeypatch.setattr(shard_reads, "MAX_COPIED_BYTES", 1000)
@@ -47,6 +47,7 @@ def test_copying_too_much_refuses_the_whole_transaction(fleet, monkeypatch, line
     assert run(fleet, f"EXISTS {A} {D}", f"SCARD {B}") == [0, 1000]
 
 
+@pytest.mark.slow
 def test_a_result_beyond_the_nodes_memory_is_refused_before_it_is_built():
     fleet = sharded_fleet("remote", memory_capacity=256 << 20)
     run(fleet, "SETRANGE w1 1000000 x", f"RPUSH {B}" + " 1" * 5000, f"SET {C} old")
@@ -79,6 +80,7 @@ def test_randomkey_draws_from_every_shard_that_has_keys(fleet):
     assert set(atomically(fleet, f"MSET {B} 1 {D} 1", *["RANDOMKEY"] * 30)[1:]) == {B.encode(), D.encode()}
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     "script",
     [

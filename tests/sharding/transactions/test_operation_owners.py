@@ -31,6 +31,7 @@ def foreign_assignments(source: str) -> list[str]:
     return found
 
 
+@pytest.mark.slow
 def test_no_other_code_sets_a_field_of_an_operation() -> None:
     sources = {path: path.read_text() for path in Path(redraft.__file__).parent.rglob("*.py")}
     users = {path: source for path, source in sources.items() if "redraft.sharding.transactions" in source}

@@ -114,6 +114,7 @@ def test_a_loop_that_may_exit_at_any_declared_key_needs_two_probes():
     assert evaluate(fleet, f"for _, k in ipairs(KEYS) do {CHECK} end", KEYS) == (3000, 2)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     ("source", "probes"),
     [

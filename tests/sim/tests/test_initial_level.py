@@ -27,6 +27,7 @@ def eval_everywhere(cluster: Cluster) -> list[object]:
     return replies
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("size", "shards", "copies"), [(1, 1, 0), (3, 1, 0), (3, 3, 0), (3, 3, 1)])
 def test_eval_succeeds_as_the_first_command(size: int, shards: int, copies: int) -> None:
     cluster = Cluster(size, shards=shards, copies=copies)
@@ -79,6 +80,7 @@ def test_a_member_that_fails_after_its_handshakes_does_not_lower_the_level() -> 
     assert [each.node.config.metadata.level for each in cluster.up()] == [NEWEST] * 2
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("oldest", [FIRST, HANDSHAKE_LEVELS - 1, NEWEST])
 def test_mixed_versions_start_at_the_level_of_the_oldest(oldest: int) -> None:
     cluster = Cluster()

@@ -71,6 +71,7 @@ class Group:
         return self.leader.node.shards[0].shard.raft.role is Role.LEADER and terms == {self.term}
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_a_leader_stalled_for_ten_seconds_stays_leader_and_answers_all_clients() -> None:
     group = Group()
     group.ask_all()
@@ -111,6 +112,7 @@ def test_a_stall_right_after_sleep_is_reported_in_time(phase_ms: int) -> None:
     assert group.leads_still()
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_a_command_that_stalls_all_nodes_causes_no_leader_change() -> None:
     group = Group()
     group.ask_all()
@@ -139,6 +141,7 @@ def test_two_second_fsyncs_cause_no_election(inline: bool) -> None:
     assert group.replies.count(b"OK") == 9
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_reads_do_not_wait_for_an_fsync_in_a_thread() -> None:
     group = Group()
     for machine in group.cluster.machines.values():
@@ -150,6 +153,7 @@ def test_reads_do_not_wait_for_an_fsync_in_a_thread() -> None:
     assert group.replies == [None]
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_a_leader_stalled_beyond_the_timeout_loses_leadership() -> None:
     group = Group(node_stall_timeout=5000)
     group.leader.stall()
@@ -180,6 +184,7 @@ def test_a_dead_leader_is_detected_after_an_election_timeout() -> None:
     assert group.cluster.leader() in group.followers
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_an_isolated_leader_steps_down_despite_intermittent_stalls() -> None:
     group = Group()
     for follower in group.followers:
@@ -191,6 +196,7 @@ def test_an_isolated_leader_steps_down_despite_intermittent_stalls() -> None:
     assert group.cluster.leader() in group.followers
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_keepalives_alone_do_not_sustain_leadership() -> None:
     """The leader's links silently drop data. Its intermittent stalls must not postpone the election forever."""
     group = Group()
@@ -270,6 +276,7 @@ def test_a_leader_stalled_at_the_end_of_its_tick_stays_leader(monkeypatch: pytes
     assert group.leads_still()
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_sleep_after_a_slow_tick_is_not_reported_as_a_stall(monkeypatch: pytest.MonkeyPatch) -> None:
     """The delayed progress report must preserve the node's planned sleep time."""
     group = Group()

@@ -47,6 +47,7 @@ def test_a_cluster_runs_at_the_released_level_and_then_at_a_higher_one(level: in
     assert any(level in seen and max(seen) > level for seen in map(levels_of_a_run, range(2, 6)))
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("name", ["SCRIPT", "FUNCTION"])
 def test_flushing_scripts_logs_nothing_that_the_first_release_lacks(name: str) -> None:
     cluster = Cluster(3, 1)

@@ -38,6 +38,7 @@ def test_a_script_error_reports_its_line(lines: str, message: str) -> None:
     assert message in str(raised.value)
 
 
+@pytest.mark.slow
 def test_an_interactive_session_continues_after_an_error(capsys: pytest.CaptureFixture[str]) -> None:
     lines = iter(["help", "power all", "until leader 100ms", "expect role 1", "start all", "until leader", "status"])
 

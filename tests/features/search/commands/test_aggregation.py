@@ -25,6 +25,7 @@ def keys(call, steps: str) -> list[int]:
     return [int(row[1]) for row in call(f"FT.AGGREGATE i * LOAD 1 @__key {steps}")[1:]]
 
 
+@pytest.mark.slow(quick_cases=5)
 @pytest.mark.parametrize("dialect", [2, 3])
 @pytest.mark.parametrize("field", ["@n", "@m", "@whole", "$.n"])
 def test_a_json_number_is_a_number(call, field, dialect):

@@ -42,6 +42,7 @@ def test_a_pipeline_a_transaction_and_a_script_see_their_own_writes(call):
     assert call(script(f"return {COUNT_IN_LUA}", "EVAL_RO")) == 4
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_an_index_can_be_replaced_and_searched_in_one_transaction(call):
     replies = call("MULTI", "FT.DROPINDEX shop", "FT.CREATE shop PREFIX 1 other: SCHEMA name TEXT", COUNT, "EXEC")
     assert (replies, call.ids("red")) == ([b"OK", b"OK", [1]], "1")
@@ -177,6 +178,7 @@ def test_a_backlog_of_expired_fields_is_indexed_in_the_background(world, client)
     assert (client.replies(), client(COUNT)) == ([[0]], [200])
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_the_cursors_of_one_transaction_count_toward_the_limit(call, monkeypatch):
     monkeypatch.setattr(cursors, "MAX_CURSORS", 2)
     replies = call("MULTI", *["FT.AGGREGATE shop * WITHCURSOR COUNT 1"] * 3, "EXEC")
@@ -204,6 +206,7 @@ def test_indexes_survive_a_failover_a_restart_and_a_split():
     assert Caller(fleet, 1)(search) == expected
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_a_user_needs_all_prefixes(call):
     call("ACL SETUSER reader on nopass +@all %R~item:*", "ACL SETUSER partial on nopass +@all ~item:1*")
     call.fleet.pass_time(100)
@@ -213,6 +216,7 @@ def test_a_user_needs_all_prefixes(call):
         assert "NOPERM" in str(call("AUTH partial x", command))
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_a_cursor_is_read_at_any_node_until_it_ends(call):
     (_, *rows), cursor = call("FT.AGGREGATE shop * LOAD 1 @__key WITHCURSOR COUNT 3")
     other = Caller(call.fleet, 3)

@@ -23,7 +23,7 @@ def configure(call, option):
     call.fleet.pass_time(1000)
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 def test_a_script_that_has_dropped_an_index_is_not_stopped_by_the_memory_limit(call):
     configure(call, "maxmemory 1")
     assert str(call(("EVAL", CREATE, 0))).startswith("OOM")

@@ -22,6 +22,7 @@ def rows(call, options):
     return [{name.decode(): float(value) for name, value in each.items()} for each in reply[b"results"]]
 
 
+@pytest.mark.slow(quick_cases=4)
 @pytest.mark.parametrize(
     ("options", "scores"),
     [

@@ -28,6 +28,7 @@ def call():
     return both
 
 
+@pytest.mark.slow(quick_cases=10)
 @pytest.mark.parametrize(
     ("query", "ids"),
     [

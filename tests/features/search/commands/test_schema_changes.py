@@ -46,6 +46,7 @@ def script(*lines):
     return "EVAL", " ".join([*calls[:-1], "return", calls[-1]]), 0
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_an_alias_stands_for_its_index_and_moves_without_a_rebuild(call):
     before, cursor = contents(call.fleet), call("FT.AGGREGATE live * LOAD 1 @price WITHCURSOR COUNT 1")[1]
     assert (call("FT.INFO live")[1], call("FT._LIST")) == (b"shop", [b"other", b"shop"])
@@ -160,6 +161,7 @@ def test_only_queries_that_depend_on_added_fields_wait_for_them(call, kind, answ
     assert len(contents(call.fleet)) == count
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_a_cursor_outlasts_an_alteration(call):
     call(*[f"HSET item:a{n} price 1" for n in range(60)])
     count, cursor = len(contents(call.fleet)), call("FT.AGGREGATE shop * LOAD * WITHCURSOR COUNT 1")[1]
@@ -234,6 +236,7 @@ def test_an_image_without_aliases_has_the_digest_that_older_versions_compute(ask
     assert digest_of(point, iter(()), {}.get)[-1] == sha256(older).hexdigest()
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_valkey_glide_gets_the_replies_of_valkey_search(call):
     call(
         "FT.CREATE i ON JSON SCHEMA v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2", """JSON.SET k $ '{"v":[96]}'"""

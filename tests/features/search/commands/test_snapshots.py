@@ -114,6 +114,7 @@ def test_a_search_keeps_a_document_that_a_field_ttl_takes_out_of_the_index(call)
     assert call.replies() == [[1, b"k", [b"x", b"old"]]]
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_a_search_outlasts_a_migration(call):
     expected = call(SEARCH)
     with mock.patch.object(snapshots, "IDLE_SWEEPS", 1000), suspended():
@@ -133,6 +134,7 @@ def test_a_search_starts_again_if_its_index_is_replaced(call):
     assert (call.replies(), retained(call.fleet)) == ([[1, b"other:1"]], (0, 0))
 
 
+@pytest.mark.slow
 def test_a_search_starts_again_if_a_node_restarts():
     expected = (call := Caller(fleet := search_fleet("remote")))(*CATALOG, SEARCH)
     with suspended():
@@ -169,6 +171,7 @@ def test_a_write_copies_a_paged_value_for_a_cursor_only_up_to_a_limit(max_bytes,
     assert len(reply[0][-1]) == 4000 if is_copied else "lost its snapshot" in str(reply)
 
 
+@pytest.mark.slow(quick_cases=1)
 def test_a_cursor_keeps_a_position_and_only_the_old_values_ahead_of_it(call):
     cursor = call(*[f"HSET item:a{n} price 1" for n in range(10, 70)], CURSOR)[1]
     assert len(call.client.world.node.searches.cursors.open[cursor].rows) < 16

@@ -73,7 +73,7 @@ def test_a_number_is_one_word(dialect):
     assert {each: "".join(sorted(call.ids(each, "DIALECT", dialect))) for each in expected} == expected
 
 
-@pytest.mark.slow(quick_cases=2)
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("text", ["+49", ".5", "7.", "1e-5", "1.2e+3", '"$5"', '"only US$ 5"'])
 def test_numbers_and_quoted_dollars_match_with_and_without_escapes(text):
     call, plain = Caller(search_fleet("one shard")), "x " + text.strip('"')
@@ -130,6 +130,7 @@ def test_slop_agrees_with_trying_all_places(monkeypatch):
             assert {*call(f"FT.SEARCH shop '{query}' NOCONTENT LIMIT 0 99 SLOP {slop} {order}")[1:]} == expected
 
 
+@pytest.mark.slow(quick_cases=3)
 @pytest.mark.parametrize(("scorer", "divisor"), [("TFIDF", 3), ("TFIDF.DOCNORM", 3), ("BM25", 3), ("BM25STD", 1)])
 @pytest.mark.parametrize("query", ["small green", "small|kite|green"])
 def test_the_older_scorers_divide_by_the_distance_of_the_words(call, scorer, divisor, query):

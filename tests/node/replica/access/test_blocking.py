@@ -95,7 +95,7 @@ def test_a_move_to_a_key_of_another_type_is_refused_and_takes_nothing(world: Wor
     assert behind.replies() == [[b"a", b"x"]]
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "ready", ["SET list 1", "ZADD list 1 a", "DEL list", "EXPIRE list 100", "SADD other x"], ids=lambda line: line
 )

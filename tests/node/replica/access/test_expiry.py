@@ -40,6 +40,7 @@ READS = ("GET a", "EXISTS a", "TTL a", "KEYS *", "SCAN 0", "RANDOMKEY", "MGET b 
 GONE = [None, 0, -2, [], [b"0", []], None, [None, None]]
 
 
+@pytest.mark.slow(quick_cases=2)
 @pytest.mark.parametrize("number", range(len(READS)))
 def test_a_read_of_an_expired_key_waits_until_the_expiry_is_logged(world: World, client: Client, number: int) -> None:
     client("SET a 1 PX 50")
@@ -86,6 +87,7 @@ def test_a_write_removes_an_expired_key_that_it_accesses(world: World, client: C
     assert client("TTL a") == -1
 
 
+@pytest.mark.slow
 def test_many_expired_keys_are_removed_in_successive_batches(world: World, client: Client) -> None:
     count = 2 * MAX_KEYS + 100
     for start in range(0, count, 100):

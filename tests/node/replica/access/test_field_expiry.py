@@ -54,6 +54,7 @@ def test_a_write_emits_the_expiry_first(world: World, client: Client, other: Cli
     assert heard(other) == ["part hexpired", "part hset", "whole hexpired", "whole del", "whole hset"]
 
 
+@pytest.mark.slow(quick_cases=5)
 @pytest.mark.parametrize("line", READS)
 def test_a_read_waits_until_the_expiry_is_logged(world: World, client: Client, line: str) -> None:
     client.pipeline(*HASHES)

@@ -122,6 +122,7 @@ def test_every_kind_of_change_counts(fleet, event, setup, change, is_intact):
     assert commits(fleet, client) == is_intact
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("is_changed", [False, True])
 def test_an_exec_that_a_deposed_leader_has_accepted_is_checked_again(fleet, is_changed):
     clients = [run(fleet, f"WATCH {KEY},MULTI,INCR {{{KEY}}}{at}", node) for at, node in enumerate((1, 1, 3))]
@@ -158,6 +159,7 @@ def test_an_unapplied_write_at_the_new_leader_counts(fleet):
     assert not commits(fleet, client)
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("last", [1, 3])
 def test_a_change_in_an_intermediate_shard_counts(fleet, last):
     clients = [run(fleet, f"WATCH {KEY}", node) for node in (1, 3)]

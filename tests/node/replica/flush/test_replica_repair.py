@@ -145,6 +145,7 @@ def test_a_script_that_renames_a_value_with_a_lost_page_does_not_lose_the_target
         world.restart()
 
 
+@pytest.mark.slow
 def test_other_calls_of_a_run_succeed_and_replay_alike() -> None:
     world = lone_node()
     for count in (2, 3):

@@ -220,7 +220,7 @@ def test_keys_loaded_at_startup_can_be_evicted() -> None:
     assert LIMIT * 0.9 < used(client) <= LIMIT
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-lfu", "volatile-ttl"])
 def test_replicas_agree_and_a_new_leader_continues_evicting(policy: str) -> None:
     fleet = Fleet(maxmemory=LIMIT, maxmemory_policy=policy)
@@ -247,6 +247,7 @@ def test_replicas_agree_and_a_new_leader_continues_evicting(policy: str) -> None
             assert fleet.leader() == 2
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(("policy", "question"), [("allkeys-lru", "IDLETIME"), ("allkeys-lfu", "FREQ")])
 def test_follower_reads_are_reported_to_the_leader(policy: str, question: str) -> None:
     fleet = Fleet(maxmemory_policy=policy)
@@ -303,6 +304,7 @@ def test_with_only_idempotency_records_left_the_node_reports_oom_and_idles(polic
     assert client("SET b 1").args == (OOM,)
 
 
+@pytest.mark.slow
 def test_eviction_for_a_large_value_spans_several_ticks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("redraft.node.replica.memory.node_eviction.GROWTH_BUDGET_NS", 2_000_000)
     world = World(maxmemory_policy="allkeys-lru")

@@ -56,6 +56,7 @@ def test_small_writes_fill_memory_to_the_limit_and_not_beyond(client: Client) ->
     assert 500 < written < 800
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize(
     "command", ["RPUSH key{n} a b", "HSET all field{n} value", "ZADD all {n} member{n}", "APPEND a {n:0100}"]
 )

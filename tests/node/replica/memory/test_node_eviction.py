@@ -56,7 +56,7 @@ def old_and_new(policy: str = "allkeys-lru") -> Fleet:
     return fleet
 
 
-@pytest.mark.slow(quick_cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu", "volatile-lru", "volatile-lfu", "volatile-ttl"])
 @pytest.mark.parametrize("reader", [2, 3])
 def test_a_shard_of_unused_keys_loses_all_before_one_that_is_read_elsewhere(policy: str, reader: int) -> None:
@@ -69,6 +69,7 @@ def test_a_shard_of_unused_keys_loses_all_before_one_that_is_read_elsewhere(poli
     assert counts(fleet) == [0, 20, 0, 0]
 
 
+@pytest.mark.slow(quick_cases=1)
 @pytest.mark.parametrize("policy", ["allkeys-random", "volatile-random", "allkeys-lfu"])
 def test_keys_of_equal_rank_are_equally_likely_to_go(policy: str) -> None:
     world = FourShardWorld(maxmemory_policy=policy)
@@ -159,6 +160,7 @@ def test_the_read_that_wakes_a_shard_is_recorded_at_the_current_time() -> None:
     assert counts(fleet) == [10, 20, 0, 0]
 
 
+@pytest.mark.slow
 def test_eviction_waits_for_the_election_of_the_shard_with_the_old_keys() -> None:
     fleet = old_and_new()
     limit_to(fleet, 40)
