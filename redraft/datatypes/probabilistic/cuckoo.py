@@ -117,9 +117,15 @@ class CuckooFilter(Composite[Header]):
     def _layers_for_copies(self, items: list[bytes], *, is_exact: bool) -> int:
         """The most layers that the copies of one item can add. Each layer has at least one bucket for them."""
         bucket_size = self.header.bucket_size
-        repeated = [(item, copies) for item, copies in Counter(items).items() if copies > bucket_size]
-        surplus = [copies - (self._free_slots(probe_of(item)) if is_exact else 0) for item, copies in repeated]
-        return -(-max([0, *surplus]) // bucket_size)
+        bucket_count = self.header.layers[-1].bucket_count
+        repeated = [(probe_of(item), copies) for item, copies in Counter(items).items() if copies > bucket_size]
+        users = Counter(bucket for probe, _ in repeated for bucket in {each % bucket_count for each in probe.hashes})
+        most_copies = 0
+        for probe, copies in repeated:
+            # Another repeated item may take the free slots of a bucket that they share.
+            has_own_buckets = is_exact and all(users[each % bucket_count] == 1 for each in probe.hashes)
+            most_copies = max(most_copies, copies - (self._free_slots(probe) if has_own_buckets else 0))
+        return -(-most_copies // bucket_size)
 
     def _free_slots(self, probe: Probe) -> int:
         """The number of free slots in an item's buckets."""
