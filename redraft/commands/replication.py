@@ -25,6 +25,7 @@ from redraft.keyspace.replication import Receipts, ReplicationState, Role, decod
 from redraft.keyspace.scan_index import CRC_BITS
 from redraft.levels import OUTGOING_STREAM
 from redraft.resp.reply import OK, Status
+from redraft.values.paged.string import PagedString
 
 ANY_VERSION = -1
 """Matches every version up to that of the new state."""
@@ -88,7 +89,8 @@ def _replace_some_receipts(keyspace: Keyspace) -> None:
     receipts = keyspace.records_for_write()
     for database, key in [*islice(_receipts_left(keyspace), RECEIPTS_PER_STEP)]:
         if database is not receipts and (answer := database.peek(key)) is not None:
-            receipts.put(key, answer)
+            assert isinstance(answer, bytes | PagedString)  # a staged value may be paged, but a record may not
+            receipts.put(key, bytes(answer))
             receipts.set_deadline(key, database.deadline(key))
         database.delete(key)
 

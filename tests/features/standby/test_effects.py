@@ -11,13 +11,16 @@ import pytest
 from redraft.assembly.commands import TABLE
 from redraft.commands.command import Kind
 from redraft.commands.replication import DIVERGED, INSTALL, OUTDATED, apply_call
-from redraft.keyspace import bulk
+from redraft.keyspace import bulk, idempotency
+from redraft.keyspace.cache import paging
 from redraft.keyspace.replication import INITIAL, Needs, Position, Receipts, Role
 from redraft.node.base.coroutines import Task
 from redraft.resp.parser import unpack_calls
 from redraft.shard import cold_keys
 from redraft.shard.interceptors import pack_calls
 from redraft.sharding.transactions.participant.outcomes import Outcomes
+from redraft.slots import key_slot
+from redraft.values.btree.paged import Paged
 from redraft.values.list import List
 from support.cross_shard import A, B, key_in, run, sharded_fleet, start
 from support.effects import (
@@ -42,6 +45,13 @@ def standby(kind: type[World] = FourShardWorld, **settings: object) -> World:
     world = kind(**settings)  # type: ignore[arg-type]
     assert not apply(world, role=Role.STANDBY)
     return world
+
+
+def save_and_restart(world: World) -> None:
+    (client := world.connect()).ask("SAVE")
+    world.finish()
+    assert client.replies() == [b"OK"]
+    world.restart()
 
 
 def follow(source: World, steps: Iterator[object]) -> None:
@@ -289,6 +299,27 @@ def test_receipts_are_replaced_in_bounded_steps_that_a_promotion_finishes_after_
     finish(world, world.node.standby.requests.promote())
     found = {key: content.data for key, (content, _) in contents_of(world).items()}
     assert found == {(b"-", b"%d" % each): b"new" for each in range(5, 20)}
+
+
+@pytest.mark.parametrize("is_cold", [False, True])
+def test_a_receipt_that_was_paged_while_it_was_staged_answers_a_retry(is_cold):
+    world, reply = standby(World, paged_value_size=1000, page_size=128), b"x" * 5000
+    key, encoded = idempotency.record_key(key_slot(b"a"), b"name"), b"$5000\r\n%b\r\n" % reply
+    apply(world, staging=16)
+    assert not apply(
+        world, pack_calls([[b"REDRAFT", b"RECEIPT", key, b"9000000000000", idempotency.pack(encoded, encoded)]])
+    )
+    staged = world.node.shards[0].shard.keyspace.database(32)
+    staged.footprint.resized[key] = None
+    paging.convert_resized(staged)
+    assert isinstance(staged.stored(key), Paged)
+    if is_cold:
+        save_and_restart(world)
+    assert not apply(world, INSTALL, receipts=Receipts.DROPPING_OLD)
+    finish(world, world.node.standby.requests.promote())
+    assert world.connect()("REDRAFT ONCE name SET a 1 GET") == reply
+    save_and_restart(world)
+    assert world.connect().pipeline("REDRAFT ONCE name SET a 1 GET", "EXISTS a") == [reply, 0]
 
 
 @pytest.mark.parametrize("effect", ["DEL a b", "LPOP l", "PEXPIREAT a 1", "FLUSHALL"])
