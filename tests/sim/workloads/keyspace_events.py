@@ -59,8 +59,10 @@ class FeedAudit:
         assert self._applied.setdefault((shard, index), events) == events, f"replicas differ in entry {shard}/{index}"
 
     def _on_established(self, shard: int) -> None:
-        self._checked[shard] = self._last[shard] = self.feed.position(shard)
-        for entry in [entry for entry in self._delivered if entry[0] == shard]:
+        """Forget earlier deliveries, except those of an entry in which the local replica halted. Its rest follows."""
+        self._checked[shard] = self._last[shard] = position = self.feed.position(shard)
+        continued = position + 1 if self.feed._cursors[shard].unfinished else None
+        for entry in [entry for entry in self._delivered if entry[0] == shard and entry[1] != continued]:
             del self._delivered[entry]
 
     def _on_changed(self, shard: int, index: int, events: list[Event]) -> None:
