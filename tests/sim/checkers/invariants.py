@@ -273,7 +273,7 @@ class Invariants:
             self.granted_keys.on_message(machine, message)
 
     def _vote(self, machine: Machine, group: GroupId, term: Term, candidate: NodeId) -> None:
-        if candidate == machine.id and machine.is_amnesiac():
+        if candidate == machine.id and (machine.is_amnesiac() or term in machine.lost_terms.get(group, ())):
             # A node unaware of its state loss may request votes. Peers that know of the loss refuse them.
             return
         hard = machine.disk.durable[group].hard_state
