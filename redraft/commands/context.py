@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from redraft.commands import errors
 from redraft.commands.access_recorder import AccessRecorder
@@ -41,8 +41,6 @@ from redraft.resp.reply import NIL_ARRAY
 from redraft.values.btree.paged import Paged
 from redraft.values.paged.string import AnyString, PagedString
 from redraft.values.value import AnyValue, StringValue, Value
-
-V = TypeVar("V", bound=Value)
 
 STILL_WAITING: Any = object()
 """Returned by a retried blocking command that must keep waiting."""
@@ -259,7 +257,7 @@ class Context:
             self.db.delete_if_expired(key, self.now_ms)
         return None
 
-    def collection(self, key: bytes, cls: type[V]) -> V | None:
+    def collection[V: Value](self, key: bytes, cls: type[V]) -> V | None:
         """The collection at `key`, or None if it is missing. Read-only. Raises WRONGTYPE."""
         value = self.db.get(key, self.now_ms)
         if value is None or isinstance(value, cls):
@@ -281,7 +279,7 @@ class Context:
         """Like `require_room`, for several whole values."""
         self.require_bytes(sum([value.plain_bytes() for value in values if isinstance(value, Paged)]))
 
-    def mutable(self, key: bytes, cls: type[V], *, notify: bool = True) -> V | None:
+    def mutable[V: Value](self, key: bytes, cls: type[V], *, notify: bool = True) -> V | None:
         """The collection at `key` for in-place modification, or None if it is missing. Raises WRONGTYPE before any
         change. The caller must delete the key if it empties the collection."""
         value = self.db.get(key, self.now_ms)
@@ -293,7 +291,7 @@ class Context:
         self.db.begin_change(key, value, notify)
         return value
 
-    def modify_or_create(self, key: bytes, found: V | None, cls: type[V]) -> V:
+    def modify_or_create[V: Value](self, key: bytes, found: V | None, cls: type[V]) -> V:
         """Prepare the result of `collection` for in-place modification, or store an empty `cls` if it was None."""
         if found is None:
             self.db.delete_if_expired(key, self.now_ms)
@@ -302,7 +300,7 @@ class Context:
             self.db.begin_change(key, found)
         return found
 
-    def mutable_for_run(self, argvs: list[list[bytes]], cls: type[V]) -> V | None:
+    def mutable_for_run[V: Value](self, argvs: list[list[bytes]], cls: type[V]) -> V | None:
         """Like `mutable`, for a run of calls on one key. Does nothing and returns None if the keys differ or the key
         does not hold a `cls`."""
         key = argvs[0][1]

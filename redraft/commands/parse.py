@@ -6,7 +6,6 @@ import math
 import re
 from collections.abc import Callable
 from functools import lru_cache
-from typing import TypeVar
 
 import msgspec
 
@@ -14,8 +13,6 @@ from redraft.commands import errors
 from redraft.common.integers import parse_int64
 from redraft.errors import CommandError
 from redraft.values.value import StringValue
-
-T = TypeVar("T")
 
 _FLOAT = re.compile(
     rb"[+-]?(?:(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?"
@@ -58,7 +55,7 @@ def positive(data: bytes, error: str = errors.MUST_BE_POSITIVE) -> int:
     return number
 
 
-def packed(data: bytes, decode: Callable[[bytes], T]) -> T:
+def packed[T](data: bytes, decode: Callable[[bytes], T]) -> T:
     """Parse the msgpack argument of an internal command with a msgspec decoder."""
     try:
         return decode(data)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from redraft.commands.context import Context
 from redraft.commands.unfinished import Steps
@@ -15,10 +15,10 @@ from redraft.values.composite import Composite
 
 RELOADED = "TRYAGAIN the shard's data was reloaded during the command"
 
-V = TypeVar("V", bound=Composite[Any])
 
-
-def on_snapshots(context: Context, values: Sequence[V], read: Callable[[Sequence[V]], Steps]) -> Steps:
+def on_snapshots[V: Composite[Any]](
+    context: Context, values: Sequence[V], read: Callable[[Sequence[V]], Steps]
+) -> Steps:
     """Copy some values now, and return the steps that `read` makes for the copies. Flushes keep their pages until the
     steps end or are dropped. A step raises `RELOADED` if the pages have been given up."""
     snapshots = [value.copy() for value in values]

@@ -6,10 +6,9 @@ A handler may return it only while `Context.continues_in` is set, which needs th
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
-T = TypeVar("T")
-Steps: TypeAlias = Generator[None, None, Any]
+type Steps = Generator[None, None, Any]
 """A computation that yields wherever it may be interrupted, and returns its result. It may raise CommandError."""
 
 
@@ -22,7 +21,7 @@ class Unfinished:
         self.steps = steps
 
 
-def finished(steps: Generator[None, None, T]) -> T:
+def finished[T](steps: Generator[None, None, T]) -> T:
     """Run steps to their end, and return their result."""
     try:
         while True:

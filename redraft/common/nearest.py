@@ -7,12 +7,12 @@ tells which rows may be among the results within those bounds. Only these are me
 from __future__ import annotations
 
 import math
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy
 from numpy.typing import NDArray
 
-Array: TypeAlias = NDArray[Any]
+type Array = NDArray[Any]
 
 
 def ordered_sums(rows: Array) -> Array:

@@ -57,5 +57,5 @@ class UserSources:
                 for origin, rows in fields.pop("lines").items()
             }
             return cls(lines, **fields)
-        except (ValueError, TypeError, KeyError, AttributeError):
+        except ValueError, TypeError, KeyError, AttributeError:
             raise line.error("this directive is internal to --processes; remove it") from None

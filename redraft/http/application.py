@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from starlette.applications import Starlette
 from starlette.requests import Request
@@ -24,8 +23,6 @@ from redraft.http.problems import HANDLERS
 from redraft.http.rendering import ASSETS
 from redraft.http.shards import Shards
 from redraft.http.view import Argv, NodeView
-
-H = TypeVar("H")
 
 
 def new_application(node: NodeView) -> ASGIApp:
@@ -60,7 +57,7 @@ def routes() -> list[Route]:
     ]
 
 
-def _route(
+def _route[H](
     path: str,
     handlers: Callable[[NodeView], H],
     handle: Callable[[H, Request], Awaitable[Response]],

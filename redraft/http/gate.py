@@ -92,7 +92,7 @@ def credentials(header: str | None) -> tuple[bytes, bytes]:
         return USER, word.encode("latin-1")
     try:
         user, colon, password = base64.b64decode(word, validate=True).partition(b":")
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return b"", b""
     return (user, password) if colon and scheme.lower() == "basic" else (b"", b"")
 

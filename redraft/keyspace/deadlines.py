@@ -11,7 +11,7 @@ from __future__ import annotations
 from array import array
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from redraft.keyspace.expiry_index import NEVER_MS, ExpiryIndex
 from redraft.keyspace.segments import (
@@ -23,8 +23,6 @@ from redraft.keyspace.segments import (
     segment_of,
     stored_key,
 )
-
-Default = TypeVar("Default")
 
 
 class LoadedDeadlines:
@@ -68,7 +66,7 @@ class Deadlines(Mapping[bytes, int]):
     @overload
     def get(self, key: bytes, /) -> int | None: ...
     @overload
-    def get(self, key: bytes, /, default: Default) -> int | Default: ...
+    def get[Default](self, key: bytes, /, default: Default) -> int | Default: ...
     def get(self, key: bytes, /, default: Any = None) -> Any:
         """A key's deadline, or `default`."""
         return self.segments[hash(key) % DEADLINE_SEGMENTS].get(key, default) if self.size else default

@@ -37,7 +37,7 @@ from redraft.node.loop.shutdown import GracefulShutdown
 from redraft.node.loop.tick import TickLoop
 from redraft.node.loop.timing import TimingComponents
 from redraft.node.loop.write_stall import WriteStall
-from redraft.node.sessions.gather import NodeOperation, P, R
+from redraft.node.sessions.gather import NodeOperation
 from redraft.node.sessions.migrate_request import KeyMigrator, NoKeyMigrator
 from redraft.node.sessions.session import Session
 from redraft.node.sessions.sync_request import NoRdbExporter, RdbExporter
@@ -348,7 +348,7 @@ class SessionContext(CallContext):
         """Run `steps` and return the reply, or NO_REPLY if they continue in later ticks."""
         return self.node.clients.incremental.answer(self.session, steps, whole=self.in_transaction)
 
-    def gather(
+    def gather[R, P](
         self,
         operation: NodeOperation[R, P],
         request: R,

@@ -148,7 +148,7 @@ class Log:
             return self._last_term == term
         try:
             return self.term(index) == term
-        except (CompactedError, UnavailableError):
+        except CompactedError, UnavailableError:
             return False
 
     def contradicts(self, index: Index, term: Term) -> bool:
@@ -161,7 +161,7 @@ class Log:
             return self._last_term
         try:
             return self.term(index)
-        except (CompactedError, UnavailableError):
+        except CompactedError, UnavailableError:
             return Term(0)
 
     def is_up_to_date(self, last_index: Index, last_term: Term) -> bool:

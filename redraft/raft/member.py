@@ -1082,7 +1082,7 @@ class RaftNode:
         """Propose leaving the joint configuration. If no entry can be proposed now, the next tick retries."""
         try:
             leader.propose_change(LEAVE_JOINT)
-        except (TransferInProgressError, UncommittedFullError):
+        except TransferInProgressError, UncommittedFullError:
             return
 
     def check(self) -> None:

@@ -28,7 +28,7 @@ class ProgressState(enum.Enum):
     """Send no entries until the follower has its snapshot."""
 
 
-# Before Python 3.12, looking up an enum member costs as much as a call.
+# A global is faster to look up than an enum member.
 PROBE, REPLICATE, SNAPSHOT = ProgressState.PROBE, ProgressState.REPLICATE, ProgressState.SNAPSHOT
 
 

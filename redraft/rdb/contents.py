@@ -16,11 +16,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from itertools import repeat
-from typing import TypeAlias
 
 from redraft.rdb.part_size import batches, row_bytes, scored_bytes
 
-HashRow: TypeAlias = tuple[bytes, bytes, int]
+type HashRow = tuple[bytes, bytes, int]
 """A field, its value, and its deadline or 0."""
 
 
@@ -235,9 +234,7 @@ class ModuleContent(ABC):
         """The commands by which an import writes this part of a value that is too large for one RESTORE."""
 
 
-Content: TypeAlias = (
-    StringContent | ListContent | SetContent | HashContent | SortedSetContent | StreamContent | ModuleContent
-)
+type Content = StringContent | ListContent | SetContent | HashContent | SortedSetContent | StreamContent | ModuleContent
 
 
 def has_expired(content: Content) -> bool:

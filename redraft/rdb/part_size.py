@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 PART_BYTES = 64 * 1024
 """A part ends with the member that brings it to this size."""
@@ -11,10 +10,8 @@ PART_MEMBERS = 1000
 _MEMBER_BYTES = PART_BYTES // PART_MEMBERS
 """Minimum size charged per member, which limits a part to about `PART_MEMBERS`."""
 
-T = TypeVar("T")
 
-
-def batches(members: Iterator[T], size: Callable[[T], int]) -> Iterator[list[T]]:
+def batches[T](members: Iterator[T], size: Callable[[T], int]) -> Iterator[list[T]]:
     """Group consecutive members into parts, given a function that returns a member's bytes."""
     part: list[T] = []
     remaining = PART_BYTES

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from redraft.rdb.errors import PayloadError
-
-T = TypeVar("T")
 
 TYPE_NAME, VALKEY_TYPE_NAME = "ft_index0", "Vk-Search"
 VERSIONS = range(17, 28)
@@ -52,7 +50,7 @@ def maybe_indexes(version: int, items: Iterable[object]) -> list[SourceIndex] | 
     """The indexes in the items of an auxiliary record, or None if its layout is unknown."""
     try:
         return _Parser(version, items).indexes() if version in VERSIONS else None
-    except (PayloadError, LookupError):
+    except PayloadError, LookupError:
         return None
 
 
@@ -60,7 +58,7 @@ class _Parser:
     def __init__(self, version: int, items: Iterable[object]) -> None:
         self._version, self._items = version, iter(items)
 
-    def _next(self, kind: type[T]) -> T:
+    def _next[T](self, kind: type[T]) -> T:
         if not isinstance(item := next(self._items, None), kind):
             raise PayloadError("an unexpected item in an index definition")
         return item

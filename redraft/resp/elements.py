@@ -52,7 +52,7 @@ def count_replies(data: bytes) -> int:
     reader.feed(data)
     try:
         return len([*iter(reader.gets, ...)])
-    except (hiredis.ProtocolError, TypeError):  # a script's reply, such as a map whose keys are arrays
+    except hiredis.ProtocolError, TypeError:  # a script's reply, such as a map whose keys are arrays
         return len(replies(data))
 
 

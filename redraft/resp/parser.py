@@ -319,7 +319,7 @@ class RequestParser:
             commands = reader.gets()
             if type(commands) is list and not reader.has_data():
                 return commands
-        except (hiredis.ProtocolError, TypeError):
+        except hiredis.ProtocolError, TypeError:
             pass  # TypeError: a map whose key is an array
         self._reader = hiredis.Reader(notEnoughData=_NOTHING)
         return None
@@ -340,7 +340,7 @@ class RequestParser:
             # hiredis does not expose its state. An empty array parses immediately only at a command boundary.
             reader.feed(b"*0\r\n")
             unfinished = gets() != []
-        except (hiredis.ProtocolError, TypeError):
+        except hiredis.ProtocolError, TypeError:
             pass
         if unfinished:
             self._reader = hiredis.Reader(notEnoughData=_NOTHING)

@@ -284,6 +284,5 @@ def trim() -> None:
     """
     gc.freeze()
     gc.collect()
-    clear_caches = getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache  # the former since Python 3.13
-    clear_caches()
+    sys._clear_internal_caches()
     release_free_memory()

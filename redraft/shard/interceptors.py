@@ -131,7 +131,7 @@ class EffectRecorder(Interceptor):
         self._joinable: list[tuple[Joined, list[Call], slice]] = []
         """The runs to coalesce if they have to be encoded."""
         self._frozen: list[_Frozen] = []
-        self.unfinished: Generator[None, None, None] | None = None
+        self.unfinished: Generator[None] | None = None
         """The steps that complete the last effects. The caller of `take` resets it."""
 
     def count_runs(self, runs: list[LoggedRun]) -> None:
@@ -299,7 +299,7 @@ def _frozen_pieces(value: AnyValue, deadline_ms: int | None, pages: StoredPages)
 
 def _complete(
     effects: Effects, calls: list[list[Call]], frozen: list[_Frozen], preludes: list[Iterator[list[Call]]]
-) -> Generator[None, None, None]:
+) -> Generator[None]:
     prelude = []
     try:
         for some in chain(*preludes):
@@ -307,7 +307,7 @@ def _complete(
             yield
         for call, rest in frozen:
             call[3] = b"".join([call[3], *(yield from collected(rest))])
-    except (IncompleteEffectsError, ColdReadError):
+    except IncompleteEffectsError, ColdReadError:
         effects.needs |= FULL_COPY
     else:
         effects.pieces = [*map(pack_calls, calls)] if frozen else effects.pieces

@@ -478,7 +478,7 @@ class Shard:
             batch.term = self.raft.term
             try:
                 batch.index = self.raft.propose(data)
-            except (UncommittedFullError, TransferInProgressError):
+            except UncommittedFullError, TransferInProgressError:
                 self.queued.appendleft(batch)
                 break
             except NotLeaderError as error:

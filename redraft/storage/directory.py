@@ -28,7 +28,6 @@ import shutil
 import struct
 import zlib
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -54,7 +53,6 @@ OWN_NAMES = (
 """Patterns of the names that a node creates in its directory."""
 CHECKSUM = b',"crc32":'
 """Last field of an identity file: a checksum of the preceding bytes. Absent in older or manually edited files."""
-T = TypeVar("T")
 
 
 class NodeIdentity(msgspec.Struct, frozen=True):
@@ -294,7 +292,7 @@ def save_access_state(path: Path, data: bytes) -> None:
         raise _directory_error(path, error) from error
 
 
-def _read_json(path: Path, kind: type[T]) -> T | None:
+def _read_json[T](path: Path, kind: type[T]) -> T | None:
     """Decode a JSON file, or return None if it is missing. Raises StorageError, CorruptDataError."""
     try:
         if not path.exists():

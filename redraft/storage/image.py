@@ -328,7 +328,7 @@ class Image:
 
         return read_items(), read_page
 
-    def verify(self) -> Generator[tuple[bytes, bytes], None, None]:
+    def verify(self) -> Generator[tuple[bytes, bytes]]:
         """Verify the checksums of the stored records and pages, one per step. Raises CorruptDataError."""
         yield from self.items()
         if self._exists:

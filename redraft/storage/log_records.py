@@ -25,7 +25,6 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from functools import cache
-from typing import TypeVar
 from zlib import crc32
 
 import anycrc
@@ -49,7 +48,6 @@ PointerReader = Callable[[bytes], bytes]
 """Reads the payload that a sideload pointer refers to. Raises CorruptDataError, StorageError."""
 
 _encode = msgspec.msgpack.Encoder().encode
-State = TypeVar("State", HardState, SnapshotMeta)
 _FIXARRAY = 0x90
 _CHECKSUM_HEAD = b"\xc4\x04"
 """The msgpack header of a binary string of `CHECKSUM_BYTES`."""
@@ -83,7 +81,7 @@ def state_record(group: GroupId, state: HardState | SnapshotMeta) -> tuple[bytes
     return key, body + crc32(key + body).to_bytes(CHECKSUM_BYTES)
 
 
-def decode_state(key: bytes, record: bytes, kind: type[State]) -> State:
+def decode_state[State: (HardState, SnapshotMeta)](key: bytes, record: bytes, kind: type[State]) -> State:
     """The hard state or log start stored under `key`. Raises CorruptDataError."""
     prefix = f"group {parse_entry_key(key)[0]}'s record {key[:1].decode()} is corrupt"
     try:

@@ -54,7 +54,6 @@ from redraft.storage.log_records import (
     CHECKSUM_BYTES,
     ENTRY_HEAD,
     EntryEncoder,
-    State,
     check_entry,
     decode_entry,
     decode_state,
@@ -255,7 +254,9 @@ class LogStore:
         # Corruption ends iteration early and is reported only here.
         iterator.status()
 
-    def _scan_states(self, action: str, prefix: bytes, kind: type[State]) -> dict[GroupId, State]:
+    def _scan_states[State: (HardState, SnapshotMeta)](
+        self, action: str, prefix: bytes, kind: type[State]
+    ) -> dict[GroupId, State]:
         records = list(takewhile(lambda item: item[0][:1] == prefix, self._items(prefix)))
         try:
             return {parse_entry_key(key)[0]: decode_state(key, record, kind) for key, record in records}

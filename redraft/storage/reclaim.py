@@ -34,7 +34,7 @@ UNUSED_KEY = b"\0\0"
 WORTHWHILE_DIVISOR = 4
 """Live records are copied only if that may free this fraction of the files that hold them."""
 
-ReclaimSteps = Generator[None, None, None]
+ReclaimSteps = Generator[None]
 Exclusive = Callable[[], AbstractContextManager[None]]
 """Keeps readers out of the image."""
 Shared = Callable[[], AbstractContextManager[None]]

@@ -39,7 +39,7 @@ class StoppedDirectory(LockedDirectory):
         except OSError as error:
             self.close()
             raise StorageError(f"the data directory {path} cannot be read: {error.strerror or error}") from error
-        except (StorageError, UserError):
+        except StorageError, UserError:
             self.close()
             raise
 

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 TIMEOUT_SECONDS = 120
 """Long enough for an overloaded CI machine."""
 
 
-def wait_until(
+def wait_until[T](
     condition: Callable[[], T | None],
     failure: str = "the condition does not hold",
     seconds: float = TIMEOUT_SECONDS,

@@ -19,7 +19,7 @@ from copy import copy
 from functools import partial
 from itertools import pairwise
 from types import GenericAlias
-from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, cast, overload
+from typing import Any, ClassVar, Protocol, Self, cast, overload
 
 import msgspec
 
@@ -33,7 +33,6 @@ PIECE_ITEMS, PIECE_BYTES = 1024, 64 << 10
 BASE_BYTES = 256
 """About the memory of a value and its header."""
 
-Header = TypeVar("Header", bound=msgspec.Struct)
 
 _decode_items = msgspec.msgpack.Decoder(list[bytes]).decode
 
@@ -121,7 +120,7 @@ class ItemList(list[bytes]):
         self.insert_all(self.rank(item), [item])
 
 
-class Composite(Generic[Header]):
+class Composite[Header: msgspec.Struct]:
     """The base class of such types, which implements `Divisible`. A subclass adds no instance attributes.
 
     While a value migrates, it may have its header but only some of its items. No command sees it in that state. The

@@ -7,7 +7,6 @@ million of them. A view hides them instead. Its operations do not slow down with
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeAlias
 
 from redraft.values.expiring_hash import ExpiringHash
 from redraft.values.field_times import NO_DEADLINE
@@ -109,7 +108,7 @@ class HashView:
         return self.value.pairs_at(self._visible(positions)), following
 
 
-AnyHash: TypeAlias = Hash | HashView
+type AnyHash = Hash | HashView
 
 
 def visible(value: Hash, now_ms: int) -> AnyHash:

@@ -17,7 +17,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import TypeVar
 
 from redraft.values.scan_order import POSITIONS, ScanOrder
 from redraft.values.sizes import bytes_for_length, list_bytes, numbers_bytes, object_bytes, strings_bytes, table_bytes
@@ -30,8 +29,6 @@ ONE_SEGMENT_MEMBERS = 16_384
 SEGMENTS = 64
 SEGMENT_SHIFT = 57
 """The high bits of a member's hash select its segment, because dicts index by the low bits."""
-
-Item = TypeVar("Item")
 
 
 class Members:
@@ -74,11 +71,11 @@ class Members:
         """Batch version of `position`."""
         return list(map(self.position, others))
 
-    def pick(self, column: Sequence[Item], positions: Sequence[int]) -> list[Item]:
+    def pick[Item](self, column: Sequence[Item], positions: Sequence[int]) -> list[Item]:
         """The items at some positions of `members`, or of a list that is parallel to it."""
         return [column[position] for position in positions]
 
-    def look_up(self, column: Sequence[Item], others: list[bytes]) -> list[Item | None]:
+    def look_up[Item](self, column: Sequence[Item], others: list[bytes]) -> list[Item | None]:
         """The item of a parallel list for each of `others`, or None if it is not a member."""
         if len(others) > 1 and type(column) is list and len(column) <= LINEAR_MEMBERS:
             return list(map(dict(zip(self.members, column)).get, others))  # noqa: B905 (a keyword takes 0.2 µs)

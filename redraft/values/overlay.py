@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, MutableMapping
 from itertools import chain, filterfalse
-from typing import Any, TypeVar
-
-Key = TypeVar("Key")
-Item = TypeVar("Item")
+from typing import Any
 
 
-class Overlay(MutableMapping[Key, Item]):
+class Overlay[Key, Item](MutableMapping[Key, Item]):
     """Keeps the order that the dict would have after the same changes.
 
     >>> times = overlay(base := {"a": 1, "b": 2})
@@ -74,6 +71,6 @@ class Overlay(MutableMapping[Key, Item]):
         return self._base.__sizeof__() + self._added.__sizeof__()
 
 
-def overlay(base: dict[Key, Item]) -> Any:
+def overlay[Key, Item](base: dict[Key, Item]) -> Any:
     """An `Overlay`, to take the place of the dict."""
     return Overlay(base)

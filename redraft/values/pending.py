@@ -17,7 +17,7 @@ from collections.abc import Iterator, Sized
 from heapq import heapify, heappop, heapreplace
 from itertools import accumulate, chain, pairwise
 from operator import itemgetter
-from typing import NamedTuple, Self, TypeVar
+from typing import NamedTuple, Self
 
 from redraft.common.integers import INT64_MAX, INT64_MIN
 from redraft.values.stream_node import MAX_ID
@@ -26,7 +26,6 @@ CHUNK_ENTRIES = 256
 CHUNK_BYTES = 256
 PENDING_ENTRY_BYTES = 205
 """The memory of an entry that was read from disk. Until then it may share its id and its state with others."""
-Run = TypeVar("Run", bound=Sized)
 
 
 class Pending(NamedTuple):
@@ -71,7 +70,7 @@ class Chunk:
         return zip(self.ids, self.states, strict=True)
 
 
-def within(runs: list[Run], start: int, end: int) -> list[Run]:
+def within[Run: Sized](runs: list[Run], start: int, end: int) -> list[Run]:
     """The runs whose start offset in the concatenation of all runs lies in [`start`, `end`).
 
     >>> within([b"abc", b"de", b"f"], 1, 5)

@@ -16,7 +16,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice, repeat
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -31,8 +31,6 @@ SLICE_BYTES = 32 * 1024
 
 _HEADER = struct.Struct("<BI")
 decode_strings = msgspec.msgpack.Decoder(list[bytes]).decode
-
-Item = TypeVar("Item")
 
 
 class FrozenRows:
@@ -105,7 +103,7 @@ def slices(items: Sequence[Any], size: int) -> Iterator[bytes]:
             yield part([item])
 
 
-def decode_items(payload: Payload, decode_slice: Callable[[memoryview], list[Item]], rows: int = 1) -> list[Item]:
+def decode_items[Item](payload: Payload, decode_slice: Callable[[memoryview], list[Item]], rows: int = 1) -> list[Item]:
     """The items of all slices, `rows` of them for each member. Raises CorruptDataError."""
     items: list[Item] = []
     for each in decode_slices(payload, decode_slice, rows):
@@ -113,7 +111,7 @@ def decode_items(payload: Payload, decode_slice: Callable[[memoryview], list[Ite
     return items
 
 
-def decode_slices(
+def decode_slices[Item](
     payload: Payload, decode_slice: Callable[[memoryview], list[Item]], rows: int = 1
 ) -> Iterator[list[Item]]:
     """Like `decode_items`, one slice at a time."""

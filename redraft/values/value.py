@@ -20,10 +20,10 @@ Every implementation must guarantee that:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any, ClassVar, Protocol, Self, TypeAlias, TypeGuard
+from typing import Any, ClassVar, Protocol, Self, TypeGuard
 
-Undo: TypeAlias = Callable[[], object]
-Payload: TypeAlias = bytes | memoryview
+type Undo = Callable[[], object]
+type Payload = bytes | memoryview
 """A record without its header. A view avoids a copy of a large one."""
 
 
@@ -94,8 +94,8 @@ class Trackable(Value, Protocol):
         """Save the state for which the subclass records no undo actions, and return a function that restores it."""
 
 
-StringValue: TypeAlias = bytes | bytearray
-AnyValue: TypeAlias = bytes | bytearray | Value
+type StringValue = bytes | bytearray
+type AnyValue = bytes | bytearray | Value
 
 
 def is_divisible(value: object) -> TypeGuard[Divisible]:

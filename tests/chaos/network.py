@@ -107,7 +107,7 @@ class NamespaceNetwork(Network):
         try:
             self._relay.add(self._namespace(node), self._address(node))
             _ip("-n", self._namespace(node), "link", "set", DEVICE, "up")
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             # The TUN device file may exist but be unusable.
             self._relay.close()
             self._relay = None

@@ -152,7 +152,7 @@ class Nodes:
         """Return a node's ID in the cluster, or None if it has none yet."""
         try:
             found: int = json.loads((self.data(node) / "node.json").read_text())["node_id"]
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         return found
 
@@ -289,7 +289,7 @@ class Nodes:
             return None
         try:
             return connection(*words)
-        except (OSError, EOFError, hiredis.ProtocolError):
+        except OSError, EOFError, hiredis.ProtocolError:
             return None
         finally:
             connection.close()

@@ -68,7 +68,7 @@ def test_redis_py_discovers_the_leader_from_any_node_and_follows_a_failover(clus
         try:
             client.incr("n")
             acknowledged += 1
-        except (ConnectionError, RedisClusterException, ClusterDownError):
+        except ConnectionError, RedisClusterException, ClusterDownError:
             continue
         except ResponseError as error:
             if not str(error).startswith("UNKNOWN "):

@@ -65,7 +65,7 @@ def mount(tmp_path: Path) -> Iterator[Callable[..., Path]]:
         options = ["-t", "tmpfs", "-o", f"size={megabytes}m", "tmpfs", str(path)]
         try:
             subprocess.run(["mount", *options], check=True, capture_output=True, timeout=30)
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             pytest.skip("mounting a small disk needs root and the right to mount")
         mounted.append(path)
         return path
@@ -155,7 +155,7 @@ def obeying_permissions() -> tuple[str, ...]:
     prefix = ("setpriv", "--bounding-set", "-dac_override,-dac_read_search")
     try:
         subprocess.run([*prefix, "true"], check=True, capture_output=True, timeout=30)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         pytest.skip("root ignores permissions, and setpriv cannot change that here")
     return prefix
 

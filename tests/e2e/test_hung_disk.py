@@ -57,7 +57,7 @@ def is_refused(port):
     connection = Connection(port)
     try:
         return str(connection("GET", "key")).startswith("CLUSTERDOWN")
-    except (OSError, EOFError):
+    except OSError, EOFError:
         return False
     finally:
         connection.close()

@@ -178,7 +178,7 @@ def test_a_joining_node_serves_no_read_before_it_has_the_data(nodes: Nodes) -> N
         for ask in (lambda: client.llen("list"), lambda: client.execute_command("EXISTS", "list") * 100):
             try:
                 answers.append(ask())
-            except (ClusterDownError, BusyLoadingError):
+            except ClusterDownError, BusyLoadingError:
                 answers.append("refused")
         return is_voter
 

@@ -98,7 +98,7 @@ def test_a_migration_continues_after_a_node_is_killed(cluster: RealCluster) -> N
             for node in (3, 1):
                 try:
                     answer = Connection(cluster.ports[node])("REDRAFT", "ONCE", name, "INCR", key)
-                except (OSError, EOFError):
+                except OSError, EOFError:
                     continue
                 if not isinstance(answer, ReplyError):
                     return

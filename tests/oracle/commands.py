@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from hypothesis import strategies as st
 
 from oracle.drawing import long_lists
 
 Command = tuple[bytes, ...]
-T = TypeVar("T")
 
 KEYS = [b"a", b"b", b"key:1", b"key:2", b"\x00\xff\r\n", b""]
 INTEGERS = [
@@ -85,7 +82,7 @@ def joined(*parts: st.SearchStrategy[Command]) -> st.SearchStrategy[Command]:
     return st.tuples(*parts).map(lambda drawn: tuple(word for part in drawn for word in part))
 
 
-def weighted(times: int, usual: st.SearchStrategy[T], *others: st.SearchStrategy[T]) -> st.SearchStrategy[T]:
+def weighted[T](times: int, usual: st.SearchStrategy[T], *others: st.SearchStrategy[T]) -> st.SearchStrategy[T]:
     """Choose `usual` with a higher weight than the others. `one_of` cannot, because it deduplicates strategies."""
     rows = [usual, *others]
     return st.sampled_from([0] * times + list(range(1, len(rows)))).flatmap(lambda number: rows[number])

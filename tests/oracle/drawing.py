@@ -10,11 +10,9 @@ In `long_lists`, Hypothesis chooses the seed and which elements to omit, so shri
 from __future__ import annotations
 
 from random import Random
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from hypothesis import strategies as st
-
-T = TypeVar("T")
 
 SEEDS = 1 << 24
 """Size of the seed range. Hypothesis favors small values in larger ranges."""
@@ -28,7 +26,7 @@ def draw(strategy: st.SearchStrategy[Any], random: Random) -> Any:
     return _DRAWERS[type(strategy).__name__](cast("Any", strategy), random)
 
 
-def long_lists(element: st.SearchStrategy[T], min_size: int, max_size: int) -> st.SearchStrategy[list[T]]:
+def long_lists[T](element: st.SearchStrategy[T], min_size: int, max_size: int) -> st.SearchStrategy[list[T]]:
     """Generate lists of `min_size` to `max_size` elements with a few omitted. Shrinking omits all that a failure does
     not need."""
 

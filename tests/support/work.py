@@ -64,7 +64,6 @@ def counting(packages: tuple[str, ...] = ("",)):
         counts[event] += 1
         return count
 
-    sys._getframe().f_trace_opcodes = True  # Python 3.12 needs this before `settrace`
     with mock.patch.object(World, "_check"):
         sys.settrace(count)
         try:

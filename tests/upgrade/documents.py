@@ -66,7 +66,7 @@ def _are_saved(directory: Path) -> bool:
     try:
         (state,) = directory.glob("*.state")
         indexes, embedded = decode(state.read_bytes())
-    except (ValueError, FileNotFoundError):
+    except ValueError, FileNotFoundError:
         return False
     tables = [name for _, versions in indexes.values() for name in versions]
     return all(name in embedded or (directory / name).exists() for name in tables)

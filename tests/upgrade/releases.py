@@ -88,7 +88,7 @@ def extract(release: Release, tree: Path) -> Build | None:
         archive = subprocess.check_output(
             ["git", "archive", release.commit, "redraft"], cwd=ROOT, stderr=subprocess.DEVNULL
         )
-    except (FileNotFoundError, subprocess.CalledProcessError):
+    except FileNotFoundError, subprocess.CalledProcessError:
         return None
     tree.mkdir()
     subprocess.run(["tar", "-x", "-C", tree], input=archive, check=True)

@@ -143,7 +143,9 @@ def test_every_type_has_a_sample() -> None:
     values = [Key(tag, SMALL).value for tag in SAMPLES]
     assert set(SAMPLES) == {codec.TAG_STRING, codec.TAG_STRING_RAW, *codec.COLLECTIONS}
     assert [record(value)[0] & codec.TYPE_MASK for value in values] == list(SAMPLES)
-    content_classes = {*get_args(Content), *(data_type.content_class for data_type in DATA_TYPES)} - {ModuleContent}
+    content_classes = {*get_args(Content.__value__), *(data_type.content_class for data_type in DATA_TYPES)} - {
+        ModuleContent
+    }
     assert {type(content_of(value)) for value in values} == content_classes
 
 

@@ -6,7 +6,7 @@ import secrets
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from redraft.cli.backup.records import Checkpoint
 from redraft.cli.common.client import Connector, NodeClient, pairs
@@ -17,8 +17,6 @@ FLUSH_SECONDS = 600.0
 """A node may have to flush a large memtable before it replies."""
 RETRY_SECONDS = 0.2
 MAX_DIALS = 1000
-
-T = TypeVar("T")
 
 
 class Replica(NamedTuple):
@@ -73,7 +71,7 @@ def pinned(connector: Connector, coordinator: Replica, replicas: Mapping[int, Re
         yield PinnedCut(token, checkpoint, replicas)
 
 
-def retrying(copy: Callable[[], T]) -> T:
+def retrying[T](copy: Callable[[], T]) -> T:
     """Repeat a copy of all shards while a replica misses its cut. Raises UserError."""
     for attempt in range(MAX_CUT_ATTEMPTS - 1):
         try:

@@ -66,7 +66,7 @@ def _metadata_history(store: Store, backup: Backup) -> list[bytes]:
     """The entries of a backup's metadata log; none if it is unreadable."""
     try:
         log = msgspec.msgpack.decode(store.read(file_key(0, backup.config)), type=MetadataLog)
-    except (MissingError, msgspec.MsgspecError):
+    except MissingError, msgspec.MsgspecError:
         return []
     return [entry.data for entry in log.entries]
 

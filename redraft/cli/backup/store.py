@@ -132,7 +132,7 @@ class Store:
             if version > FORMAT and _MANIFEST.fullmatch(key):
                 raise IncompatibleError(f"{self.name}/{key} has format {version}: it needs a newer version")
             backup = msgspec.json.decode(data, type=Backup)
-        except (msgspec.MsgspecError, UnicodeDecodeError):
+        except msgspec.MsgspecError, UnicodeDecodeError:
             return None
         is_legacy = version < FORMAT and not backup.chain
         return backup if backup.shards and (is_legacy or backup == backup.sealed()) else None

@@ -77,7 +77,7 @@ def main() -> int:
     except RedraftError as error:
         _send_status(ArchiverReport(trouble=str(error)))
         status = 1
-    except (KeyboardInterrupt, BrokenPipeError):
+    except KeyboardInterrupt, BrokenPipeError:
         pass  # the server is stopping the archiver
     return status
 

@@ -117,7 +117,7 @@ def _check(parser: Parser, addresses: list[str]) -> None:
     for address, host in zip(addresses, hosts, strict=True):
         try:
             known = socket.getaddrinfo(host, split_address(address)[1], type=socket.SOCK_STREAM)
-        except (OSError, UnicodeError):
+        except OSError, UnicodeError:
             continue  # the attempt to connect reports it
         found = {endpoint for *_, endpoint in known}
         if found & endpoints:

@@ -200,7 +200,7 @@ def _maybe_bulk(argv: list[bytes]) -> bulk.Bulk | None:
     """The decoded payload of a valid REDRAFT BULK command; None for anything else."""
     try:
         return bulk.decode(argv[7]) if _is_bulk(argv) and argv[7:] else None
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except msgspec.MsgspecError, UnicodeDecodeError:
         return None
 
 

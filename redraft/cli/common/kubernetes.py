@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import TypeVar
 from urllib.error import HTTPError
 from urllib.parse import quote
 from urllib.request import Request, urlopen
@@ -21,8 +20,6 @@ ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 """Where Kubernetes mounts a pod's namespace, its token, and the certificate of the API server's CA."""
 TIMEOUT_SECONDS = 10.0
 ZONE_LABEL = "topology.kubernetes.io/zone"
-
-T = TypeVar("T")
 
 
 class _Metadata(msgspec.Struct):
@@ -76,7 +73,7 @@ def node_labels(name: str) -> dict[str, str]:
     return _get("api/v1/nodes", "node", name, _Node).metadata.labels
 
 
-def _get(collection: str, kind: str, name: str, shape: type[T]) -> T:
+def _get[T](collection: str, kind: str, name: str, shape: type[T]) -> T:
     host, port = (os.environ.get(f"KUBERNETES_SERVICE_{part}", "") for part in ("HOST", "PORT"))
     if not host:
         raise UserError("not running in a Kubernetes pod")

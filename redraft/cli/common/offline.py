@@ -108,7 +108,7 @@ def format_time(unix_ms: int) -> str:
     """Format a Unix time in ms as ISO 8601 UTC, or as a number if it is out of range."""
     try:
         seconds = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(unix_ms // 1000))
-    except (OverflowError, ValueError, OSError):
+    except OverflowError, ValueError, OSError:
         return f"{unix_ms} ms"
     return f"{seconds}.{unix_ms % 1000:03d}Z"
 

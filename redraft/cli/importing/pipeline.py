@@ -181,7 +181,7 @@ class Pipeline:
         try:
             while self._outgoing:
                 del self._outgoing[: self.socket.send(memoryview(self._outgoing)[:READ_BYTES])]
-        except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError:
             return
         except OSError as error:
             raise BrokenPipelineError(error.strerror or str(error)) from error
@@ -192,7 +192,7 @@ class Pipeline:
         while True:
             try:
                 data = self.socket.recv(READ_BYTES)
-            except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+            except BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError:
                 return
             except OSError as error:
                 raise BrokenPipelineError(error.strerror or str(error)) from error

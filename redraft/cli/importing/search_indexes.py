@@ -49,7 +49,7 @@ def read_indexes(node: NodeClient, notify: Callable[[str], None]) -> list[Source
         reply = node("FT.INFO", name)
         try:
             found.append(described_index(reply))
-        except (LookupError, ValueError, TypeError, AttributeError):
+        except LookupError, ValueError, TypeError, AttributeError:
             found.append(SourceIndex(name, [], [], []))
             continue
         if _is_redisearch(_fields(reply)):
@@ -99,7 +99,7 @@ def described_index(reply: list[Any]) -> SourceIndex:
     is_json = definition[b"key_type"] == b"JSON"
     fields = [_schema_words(each, is_foreign=is_foreign, is_json=is_json) for each in info[b"attributes"]]
     count = len(fields) - info.get(b"added_attributes", 0)
-    commands = [[*words, b"SCHEMA", *chain(*fields[:count])]]
+    commands: list[list[Any]] = [[*words, b"SCHEMA", *chain(*fields[:count])]]
     commands += [[b"FT.ALTER", name, b"SCHEMA", b"ADD", *chain(*fields[count:])]] if fields[count:] else []
     has_punctuation = {*info.get(b"punctuation", _VALKEY_PUNCTUATION), *b"?"} != _VALKEY_PUNCTUATION
     return SourceIndex(name, commands, [*info.get(b"aliases", ())], ["PUNCTUATION"] if has_punctuation else [])

@@ -78,7 +78,7 @@ def translate(argv: Argv, features: Features = ALL_FEATURES) -> list[Argv]:
         if name in _FEATURE_RULES:
             return _FEATURE_RULES[name](argv, features)
         return _RULES[name](argv) if name in _RULES else [argv]
-    except (IndexError, ValueError, PayloadError):
+    except IndexError, ValueError, PayloadError:
         return [argv]
 
 

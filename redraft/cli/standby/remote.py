@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -26,7 +26,6 @@ from redraft.features.standby.stream.messages import Describe, Description, Requ
 from redraft.keyspace.replication import encode
 from redraft.levels import OUTGOING_STREAM
 
-T = TypeVar("T")
 _TRANSIENT = ("CLUSTERDOWN", "TRYAGAIN", "LOADING", "UNKNOWN")
 
 
@@ -102,7 +101,7 @@ class Remote:
                 raise UserError(text, exit_code=EXIT_UNKNOWN_OUTCOME) from error
             raise RefusedError(str(error).removeprefix("ERR "), exit_code=error.exit_code) from error
 
-    def ask(self, request: Request, answer: type[T]) -> T:
+    def ask[T](self, request: Request, answer: type[T]) -> T:
         """Send REDRAFT STREAM. Raises UserError."""
         return msgspec.msgpack.decode(self._call("STREAM", encode(request)), type=answer)
 

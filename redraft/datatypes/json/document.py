@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, groupby, islice, pairwise
-from typing import Any, ClassVar, NamedTuple, Self, TypeAlias
+from typing import Any, ClassVar, NamedTuple, Self
 
 from redraft.datatypes.json import text
 from redraft.datatypes.json.text import CONTAINERS, OBJECTS, Json, Parsed, decode, encode, tree_bytes
@@ -29,7 +29,7 @@ SLICE_CHILDREN, SPLIT_LEVELS = 64, 4
 
 NO_ELEMENTS = Parsed(b"[]", 1)
 
-Location: TypeAlias = tuple[str | int, ...]
+type Location = tuple[str | int, ...]
 """The member names and non-negative indexes that lead from the root to a value."""
 
 
@@ -64,7 +64,7 @@ class Keep(NamedTuple):
     stop: int
 
 
-Edit: TypeAlias = Put | Remove | Splice | Keep
+type Edit = Put | Remove | Splice | Keep
 
 
 class Document:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
 from itertools import islice
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from redraft.datatypes.json.document import Location
 from redraft.datatypes.json.text import CONTAINERS, NUMBERS, OBJECTS, TYPE_NAMES, Json, are_equal, encode
@@ -27,7 +27,7 @@ _REPETITIONS = re.compile(r"(\)?)\{(?:[0-9]{1,4},)?([0-9]{1,4}),?\}").findall
 NOTHING: Json = object()
 """The result of a filter's query that has no single match."""
 
-Match: TypeAlias = tuple[Json, Any, str | int]
+type Match = tuple[Json, Any, str | int]
 """A value, the match of its parent (None for the root), and its name or index there."""
 
 
@@ -48,9 +48,9 @@ class Walk:
             raise CommandError(TOO_COMPLEX)
 
 
-Term: TypeAlias = Callable[[Walk, Json], Json]
+type Term = Callable[[Walk, Json], Json]
 """A part of a filter. Takes the current value."""
-Selector: TypeAlias = str | int | slice | Term | None
+type Selector = str | int | slice | Term | None
 """A name, an index, a slice, a filter, or None for a wildcard."""
 
 

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import accumulate
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import msgspec
 
 from redraft.errors import CommandError
 from redraft.values.overlay import Overlay
 
-Json: TypeAlias = Any
+type Json = Any
 """None, a bool, int, float or str, or a list or dict of these."""
 
 MAX_DEPTH = 128
@@ -78,7 +78,7 @@ def is_well_formed(text: bytes | memoryview) -> bool:
     """Check the syntax without building a tree."""
     try:
         _decode_raw(text)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return False
     return True
 
@@ -89,7 +89,7 @@ def extract(canonical: bytes, keys: Iterable[str | int]) -> bytes | None:
     try:
         for key in keys:
             part = _split_object(part)[key] if isinstance(key, str) else _split_array(part)[key]
-    except (LookupError, msgspec.ValidationError):
+    except LookupError, msgspec.ValidationError:
         return None
     return bytes(part)
 

@@ -165,7 +165,7 @@ def simple_values(aggregator: Aggregator, rows: Array) -> Array:
                 values = np.sqrt(values)
         case _:
             values = rows[_FIELDS[aggregator][0]]
-    return np.where(count > 0, values, _NOT_A_NUMBER)
+    return np.where(count > 0, values, _NOT_A_NUMBER)  # type: ignore[no-any-return]
 
 
 def reduced(block: Block, reducer: Aggregator) -> Block:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import wraps
-from typing import Any, TypeVar
+from typing import Any
 from zlib import crc32
 
 import msgspec
@@ -60,14 +60,12 @@ Links = tuple[bytes | None, tuple[Rule, ...]]
 decode_links = msgspec.msgpack.Decoder(Links).decode
 _decode_header = msgspec.msgpack.Decoder(Header).decode
 
-Calls = TypeVar("Calls", bound=LinkedCalls)
-
 
 class _UnknownReplyError(Exception):
     """A reply is needed that only the next probe can supply."""
 
 
-def follower(function: Callable[[Calls, list[bytes]], Any]) -> Callable[[Calls, list[bytes]], Any]:
+def follower[Calls: LinkedCalls](function: Callable[[Calls, list[bytes]], Any]) -> Callable[[Calls, list[bytes]], Any]:
     """Adapt a function that uses `contents` to be a `Links.follow`."""
 
     @wraps(function)

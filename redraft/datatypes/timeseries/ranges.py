@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import chain
-from typing import TypeAlias, TypeVar
 
 import numpy as np
 
@@ -29,8 +28,7 @@ MAX_REPLY_BYTES = 1 << 30
 MERGED_SAMPLES = 16_384
 """A step of GROUPBY takes about this many samples."""
 
-T = TypeVar("T")
-Computation: TypeAlias = Generator[None, None, T]
+type Computation[T] = Generator[None, None, T]
 Result = list[Block]
 """The rows for one series. No block is empty."""
 

@@ -8,11 +8,10 @@ that a filter selects the same elements. A JSON library would differ in each of 
 from __future__ import annotations
 
 import re
-from typing import TypeAlias
 
 from redraft.commands import parse
 
-Term: TypeAlias = "float | bytes | tuple[Term, ...] | None"
+type Term = float | bytes | tuple[Term, ...] | None
 """A value in a filter. A boolean is 1 or 0, and None is JSON's null."""
 
 MAX_ARRAY_DEPTH = 32

@@ -53,7 +53,8 @@ def _norm(vector: Array) -> numpy.float32:
     squares = vector * vector
     grouped = len(vector) - len(vector) % _SQUARES_PER_GROUP
     terms = numpy.concatenate([ordered_sums(squares[:grouped].reshape(-1, _SQUARES_PER_GROUP)), squares[grouped:]])
-    return numpy.float32(numpy.sqrt(terms.cumsum()[-1]))
+    norm: numpy.float32 = numpy.float32(numpy.sqrt(terms.cumsum()[-1]))
+    return norm
 
 
 def encode(shape: Shape, vector: Array) -> bytes:

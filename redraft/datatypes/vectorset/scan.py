@@ -69,8 +69,8 @@ class Distances:
             products *= part["range"] / rows.Q8_STEPS * self._step
         else:
             products = ordered_sums(components * self._components.astype(numpy.float64)).astype(numpy.float32)
-        distances = numpy.clip(1 - products, 0, 2)
-        return distances
+        clipped: Array = numpy.clip(1 - products, 0, 2)
+        return clipped
 
 
 def _parts(value: VectorSet) -> Iterator[Array]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Container
 from functools import lru_cache
-from typing import TypeAlias
 
 import msgspec
 
@@ -44,7 +43,7 @@ def cold_marker(type_name: bytes, counted_bytes: int, ttls: TtlSummary | None = 
     return Cold(type_name, counted_bytes, bits)
 
 
-Stored: TypeAlias = AnyValue | Packed | Cold
+type Stored = AnyValue | Packed | Cold
 """A value in any of its states."""
 
 

@@ -18,7 +18,7 @@ import logging
 from collections.abc import Callable, Collection, Coroutine, Generator
 from functools import partial
 from types import CoroutineType, coroutine
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any
 
 from redraft.errors import CommandError
 from redraft.node.base.state import NodeState, ShardState
@@ -26,13 +26,12 @@ from redraft.shard.invocation import INTERNAL_ERROR, depends_on_machine
 
 log = logging.getLogger("redraft.replication")
 
-T = TypeVar("T")
-Steps: TypeAlias = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 """A long computation that waits for nothing. It yields wherever it may be interrupted, and returns its result."""
 CANCELLED = "ERR the request was cancelled"
 
 
-class Future(Generic[T]):
+class Future[T]:
     """A result that one job may await. If the result is a CommandError, awaiting it raises that."""
 
     def __init__(self) -> None:
@@ -58,7 +57,7 @@ class Future(Generic[T]):
         return self.result  # type: ignore[no-any-return]
 
 
-class PacedTask(Future[T]):
+class PacedTask[T](Future[T]):
     """A job that continues only when its owner calls `step`. Its result is what the job returns."""
 
     def __init__(self, job: Coroutine[Any, Any, T] | Steps[T]) -> None:
@@ -89,7 +88,7 @@ class PacedTask(Future[T]):
             job.close()  # the node stopped before the first step, and Python would warn about that
 
 
-class Task(PacedTask[T]):
+class Task[T](PacedTask[T]):
     """A job that continues by itself: always at the start of a tick, and never inside the callback that woke it.
 
     If the job raises an exception, the result is the CommandError that `error_reply` makes of it.
@@ -136,7 +135,7 @@ def error_reply(error: Exception, logger: logging.Logger, subject: str) -> Comma
 
 
 @coroutine
-def next_step() -> Generator[None, None, None]:
+def next_step() -> Generator[None]:
     """Wait until the job is stepped again. A job that polls for a condition awaits this in a loop."""
     yield
 
@@ -148,7 +147,7 @@ def sleep(node: NodeState[ShardState], milliseconds: int) -> Future[None]:
     return future
 
 
-async def in_steps(node: NodeState[ShardState], steps: Steps[T]) -> T:
+async def in_steps[T](node: NodeState[ShardState], steps: Steps[T]) -> T:
     """Run a generator, one step per tick. A worker thread would make each system call of a tick wait for the GIL."""
     while True:
         try:
@@ -173,7 +172,7 @@ async def wait_for_any(node: NodeState[ShardState], milliseconds: int, futures: 
         timer.cancel()
 
 
-async def is_done_within(node: NodeState[ShardState], milliseconds: int, future: Future[T]) -> bool:
+async def is_done_within[T](node: NodeState[ShardState], milliseconds: int, future: Future[T]) -> bool:
     """Wait for a future for some time, without cancelling it."""
     await wait_for_any(node, milliseconds, [future])
     return future.is_done

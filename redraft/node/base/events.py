@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, ParamSpec
-
-P = ParamSpec("P")
 
 
-class Event(Generic[P]):
+class Event[**P]:
     """A synchronous notification. `emit` calls the subscribers in the order in which they subscribed."""
 
     def __init__(self) -> None:

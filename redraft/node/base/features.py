@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeVar
-
-T = TypeVar("T")
+from typing import TYPE_CHECKING, Any
 
 
 class Features(dict[Any, Any]):
@@ -13,7 +11,7 @@ class Features(dict[Any, Any]):
     Only handlers and reports look things up here. A component gets its collaborators through its constructor.
     """
 
-    def add(self, component: T) -> T:
+    def add[T](self, component: T) -> T:
         """Register a component and return it."""
         assert type(component) not in self
         self[type(component)] = component
@@ -21,4 +19,4 @@ class Features(dict[Any, Any]):
 
     if TYPE_CHECKING:
 
-        def __getitem__(self, kind: type[T]) -> T: ...
+        def __getitem__[T](self, kind: type[T]) -> T: ...

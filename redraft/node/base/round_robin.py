@@ -9,13 +9,9 @@ Invariant: while the shard count N is constant, every shard is visited within ce
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeVar
 
 SHARDS_PER_POLL = 64
 """The size of the rotating subset. A node with at most this many shards visits all of them in every poll."""
-
-_Shard = TypeVar("_Shard")
-_Item = TypeVar("_Item")
 
 
 class RoundRobin:
@@ -24,7 +20,7 @@ class RoundRobin:
     def __init__(self) -> None:
         self._next = 0
 
-    def take(self, shards: Sequence[_Shard], awake: Sequence[_Shard] = ()) -> Sequence[_Shard]:
+    def take[Shard](self, shards: Sequence[Shard], awake: Sequence[Shard] = ()) -> Sequence[Shard]:
         """Return the next shards in the rotation plus the `awake` ones, without duplicates."""
         if len(shards) <= SHARDS_PER_POLL:
             return shards
@@ -33,7 +29,7 @@ class RoundRobin:
         return [*dict.fromkeys([*shards[first : self._next], *awake])]
 
 
-def portion(items: list[_Item], turn: int, size: int) -> list[_Item]:
+def portion[Item](items: list[Item], turn: int, size: int) -> list[Item]:
     """Up to `size` consecutive items. Successive turns cover the whole list."""
     start = turn % (-(-len(items) // size) or 1) * size
     return items[start : start + size]

@@ -40,7 +40,7 @@ class ShutdownRequest(NamedTuple):
     flush: bool
 
 
-class NodeState(Generic[S_co]):
+class NodeState(Generic[S_co]):  # noqa: UP046 - a type parameter cannot be declared covariant
     """A node's identity, environment, mode and shards. Layers below `node.shard_context` see each shard as a
     `ShardState`."""
 

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from redraft.node.node import SessionContext
 from redraft.node.sessions.blocked import Blocked, WaitKind
 from redraft.node.sessions.session import NO_REPLY
 
-T = TypeVar("T")
 
-
-def reply_later(
+def reply_later[T](
     context: SessionContext, start: Callable[[Callable[[T], None]], None], reply: Callable[[T], Any]
 ) -> Any:
     """Call `start` with a callback for its result, and block the session unless the result is there at once."""

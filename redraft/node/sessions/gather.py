@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from redraft.errors import CommandError
 from redraft.ids import NodeId
@@ -27,10 +27,7 @@ from redraft.node.transport.queries import PeerQueries, QueryKind
 from redraft.resp.encoder import encode
 from redraft.resp.reply import OK, Encoded
 
-R = TypeVar("R")
-P = TypeVar("P")
-
-Start = Callable[[Any, R, Callable[[P], None]], None]
+type Start[R, P] = Callable[[Any, R, Callable[[P], None]], None]
 """Takes the node, the request, and the callback for the node's part."""
 
 
@@ -77,7 +74,7 @@ DISK_WORK = Policy(3_600_000, needs_all=True)
 
 
 @dataclass(frozen=True)
-class NodeOperation(Generic[R, P]):
+class NodeOperation[R, P]:
     """One node's share of a command. It must not raise CommandError."""
 
     kind: QueryKind[R, P]
@@ -88,7 +85,7 @@ class NodeOperation(Generic[R, P]):
 _OPERATIONS: dict[str, NodeOperation[Any, Any]] = {}
 
 
-def async_node_operation(
+def async_node_operation[R, P](
     name: str, request: type[R], part: type[P], policy: Policy = INSPECTION
 ) -> Callable[[Start[R, P]], NodeOperation[R, P]]:
     """Declare `(node, request, respond)` as an operation that may finish in a later tick."""
@@ -102,7 +99,7 @@ def async_node_operation(
     return declare
 
 
-def node_operation(
+def node_operation[R, P](
     name: str, request: type[R], part: type[P], policy: Policy = INSPECTION
 ) -> Callable[[Callable[[Any, R], P]], NodeOperation[R, P]]:
     """Declare `(node, request) -> part` as an operation. `name` and the two msgspec types are its wire format."""
@@ -124,7 +121,7 @@ def acknowledge_flush(failures: Sequence[str | None]) -> Any:
     return next((CommandError(f"MISCONF {failure}") for failure in failures if failure), OK)
 
 
-class _Gathering(Generic[P]):
+class _Gathering[P]:
     """The parts of one call."""
 
     def __init__(self, merge: Callable[[list[P]], Any]) -> None:
@@ -171,7 +168,9 @@ class Gatherer:
         for operation in _OPERATIONS.values():
             queries.serve_later(operation.kind, partial(self._serve, operation))
 
-    def _serve(self, operation: NodeOperation[R, P], sender: NodeId, request: R, respond: Callable[[P], None]) -> None:
+    def _serve[R, P](
+        self, operation: NodeOperation[R, P], sender: NodeId, request: R, respond: Callable[[P], None]
+    ) -> None:
         def send(part: P) -> None:
             respond(part)
             self._registry.timers.at(0, lambda: None)  # request a tick, since this one may have sent its frames
@@ -186,7 +185,7 @@ class Gatherer:
         self._queries.receive(sender, message)
         return True
 
-    def gather(
+    def gather[R, P](
         self,
         session: Session,
         operation: NodeOperation[R, P],

@@ -19,7 +19,7 @@ from redraft.ids import NodeId
 from redraft.node.sessions.registry import SessionRegistry
 from redraft.node.sessions.session import HOLDS_LATER, NO_REPLY, Segment, Session
 from redraft.node.transport.outbox import Outbox
-from redraft.node.transport.queries import PeerQueries, Q, QueryKind
+from redraft.node.transport.queries import PeerQueries, QueryKind
 
 BARRIER = QueryKind("barrier", NoneType, NoneType)
 POLL_NS = 20_000_000
@@ -50,7 +50,7 @@ class PeerBarrier:
         self.ask(BARRIER, None, awaited, partial(self._release, gate, is_pending))
         return NO_REPLY
 
-    def ask(self, kind: QueryKind[Q, None], question: Q, peers: list[NodeId], on_done: Callable[[], None]) -> None:
+    def ask[Q](self, kind: QueryKind[Q, None], question: Q, peers: list[NodeId], on_done: Callable[[], None]) -> None:
         """Query those of some peers that are responsive, and call `on_done` when they have answered or timed out."""
         awaited = self._responsive(peers)
         self._queries.ask(kind, question, awaited, partial(self._on_answers, on_done, awaited))

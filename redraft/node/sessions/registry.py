@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from itertools import count, islice
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from redraft.common.clock import Clock
 from redraft.config.settings import Settings
@@ -36,7 +36,6 @@ from redraft.resp.encoder import encode
 from redraft.resp.parser import Limits, RequestParser
 from redraft.resp.reply import NIL_ARRAY
 
-T = TypeVar("T")
 _NIL_REPLIES = (encode(NIL_ARRAY, 2), encode(NIL_ARRAY, 3))
 _IS_INTERNAL = attrgetter("is_internal")
 _NS_PER_CLIENT_ID = 100_000
@@ -450,7 +449,7 @@ class SessionRegistry:
         assert all(session.segments or session.killed for session in self.exec_undo.pending)
 
 
-class WaitQueue(dict[Session, T]):
+class WaitQueue[T](dict[Session, T]):
     """The sessions that wait for one condition, oldest first, each with a value. A closed session leaves by itself."""
 
     def __init__(self, registry: SessionRegistry, kind: WaitKind) -> None:

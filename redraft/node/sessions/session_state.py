@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -12,8 +11,6 @@ from redraft.node.sessions.recording import Recording
 from redraft.node.transport.link_state import Hello
 from redraft.shard.batch import Batch
 from redraft.shard.watch_record import WatchRecord
-
-SessionT = TypeVar("SessionT")
 
 
 @dataclass(slots=True)
@@ -68,7 +65,7 @@ class ConnectionDetails(msgspec.Struct, eq=False):
             self.disconnected_ms = earliest_ms
 
 
-class WatchState(msgspec.Struct, Generic[SessionT], eq=False):
+class WatchState[SessionT](msgspec.Struct, eq=False):
     """What a session's next EXEC depends on."""
 
     keys: set[tuple[int, bytes]] = set()

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from redraft.errors import RedraftError
 
 _LENGTH = struct.Struct("<I")
-
-T = TypeVar("T")
 
 
 class FrameError(RedraftError):
@@ -26,7 +23,7 @@ def framed(frame: bytes) -> bytes:
     return frame_header(len(frame)) + frame
 
 
-class FrameDecoder(Generic[T]):
+class FrameDecoder[T]:
     """Splits a byte stream into frames."""
 
     def __init__(self, max_bytes: int, decode: Callable[[memoryview], T]) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -22,15 +22,12 @@ from redraft.node.transport.framing import FrameError
 from redraft.node.transport.messages import ONE_WAY, Query, QueryMessage, QueryReply
 from redraft.node.transport.outbox import Outbox
 
-Q = TypeVar("Q")
-A = TypeVar("A")
-
 TIMEOUT_MS = 1000
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class QueryKind(Generic[Q, A]):
+class QueryKind[Q, A]:
     """A query's wire name and its msgspec types. The answer type of a one-way message is `NoneType`."""
 
     def __init__(self, name: str, question: type[Q], answer: type[A]) -> None:
@@ -59,11 +56,13 @@ class PeerQueries:
         self._pending: dict[int, _Pending] = {}
         self._number = node.started_us  # a late answer to an earlier process must not match
 
-    def serve(self, kind: QueryKind[Q, A], handler: Callable[[NodeId, Q], A]) -> None:
+    def serve[Q, A](self, kind: QueryKind[Q, A], handler: Callable[[NodeId, Q], A]) -> None:
         """Answer queries of a kind with `handler(sender, question)`."""
         self.serve_later(kind, lambda sender, question, respond: respond(handler(sender, question)))
 
-    def serve_later(self, kind: QueryKind[Q, A], handler: Callable[[NodeId, Q, Callable[[A], None]], object]) -> None:
+    def serve_later[Q, A](
+        self, kind: QueryKind[Q, A], handler: Callable[[NodeId, Q, Callable[[A], None]], object]
+    ) -> None:
         """Pass queries of a kind to `handler(sender, question, respond)`, which may respond in a later tick."""
         assert kind.name not in self._served
         self._served[kind.name] = (kind, handler)
@@ -76,7 +75,7 @@ class PeerQueries:
         """Whether a query would be sent to a node."""
         return node == self._node.id or (self.is_available() and self._peers.can_answer(node))
 
-    def ask(
+    def ask[Q, A](
         self,
         kind: QueryKind[Q, A],
         question: Q,
@@ -97,7 +96,7 @@ class PeerQueries:
         self._pending[number] = _Pending(kind, set(reachable), on_done, timer)
         self._send(reachable, Query(kind.name, number, _encode(question)))
 
-    def tell(self, kind: QueryKind[Q, A], message: Q, nodes: Iterable[NodeId]) -> None:
+    def tell[Q, A](self, kind: QueryKind[Q, A], message: Q, nodes: Iterable[NodeId]) -> None:
         """Send a message that needs no answer."""
         recipients = [node for node in nodes if node == self._node.id or self.is_available()]
         self._send(recipients, Query(kind.name, ONE_WAY, _encode(message)))
@@ -144,7 +143,7 @@ class PeerQueries:
         pending.on_done(dict(sorted(pending.answers.items())))
 
 
-def _decode(decoder: msgspec.msgpack.Decoder[A], body: bytes) -> A:
+def _decode[A](decoder: msgspec.msgpack.Decoder[A], body: bytes) -> A:
     try:
         return decoder.decode(body)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

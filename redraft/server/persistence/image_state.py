@@ -150,7 +150,7 @@ def verify_checkpoint(directory: Path, expected: SnapshotMeta, *, yields: bool =
         pace()
         return image.get(key)
 
-    def scan() -> Generator[tuple[bytes, bytes], None, None]:
+    def scan() -> Generator[tuple[bytes, bytes]]:
         for each in image.verify():
             pace()
             yield each

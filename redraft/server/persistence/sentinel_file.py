@@ -18,7 +18,7 @@ def read_view(directory: Path) -> SavedView:
     """Return the saved view; an empty one if the file is missing or corrupt."""
     try:
         return msgspec.json.decode((directory / FILE).read_bytes(), type=SavedView)
-    except (OSError, ValueError, msgspec.DecodeError):
+    except OSError, ValueError, msgspec.DecodeError:
         return SavedView()
 
 

@@ -153,5 +153,5 @@ def _read_manifest(path: Path) -> set[File]:
     """Read the manifest of the previous attempt."""
     try:
         return set(_decode_manifest(path.read_bytes()))
-    except (FileNotFoundError, msgspec.MsgspecError, UnicodeDecodeError):
+    except FileNotFoundError, msgspec.MsgspecError, UnicodeDecodeError:
         return set()

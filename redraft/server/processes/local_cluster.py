@@ -338,5 +338,5 @@ class LocalCluster:
                     await log_in(stream, secret, password)
                     await ask_or_error(stream, b"CLIENT", b"REDIRECT", b"PROXY")  # for `advertise-cluster no`
                     return await ask(stream, *words)
-        except (OSError, HandshakeError, trio.TooSlowError):
+        except OSError, HandshakeError, trio.TooSlowError:
             return None

@@ -69,7 +69,7 @@ class KeepaliveSender:
                 with self._dial() as sock:
                     pause = MIN_BACKOFF_SECONDS
                     self._send_loop(sock)
-            except (OSError, RedraftError):
+            except OSError, RedraftError:
                 # The node's own link hits the same error and logs it.
                 self._stopped.wait(pause)
                 pause = min(2 * pause, MAX_BACKOFF_SECONDS)

@@ -20,7 +20,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from socket import SHUT_WR
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 import h11
 import trio
@@ -62,9 +62,6 @@ STREAM = "redraft.stream"
 """Key of the connection in a request's ASGI state."""
 RETRY_SECONDS = 0.1
 """Retry delay after a failed accept (usually for lack of descriptors) or an internal error."""
-
-
-T = TypeVar("T")
 
 
 class HttpPort:
@@ -237,7 +234,7 @@ class Stream(trio.abc.HalfCloseableStream):
         self.serving.cancel()
 
 
-async def _socket_call(done: Awaitable[T]) -> T:
+async def _socket_call[T](done: Awaitable[T]) -> T:
     """Await a socket operation, converting OSError to BrokenResourceError.
 
     trio's streams do the same, but on Python 3.13.0 their errors form reference cycles, which would leak

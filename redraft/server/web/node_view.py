@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import trio
 
@@ -39,8 +39,6 @@ from redraft.slots import key_slot
 USERS_TIMEOUT_SECONDS = 2 * HOLD_NS / 1e9
 MAX_BODY_BYTES = 16 << 20
 """Maximum body size. A value is copied several times, so a larger one would block the event loop for too long."""
-
-T = TypeVar("T")
 
 
 class Caller(NamedTuple):
@@ -112,7 +110,7 @@ class NodeView:
         try:
             self._require_confirmed(command)
             return self._violation(command) is None
-        except (DeniedError, UnavailableError):
+        except DeniedError, UnavailableError:
             return False
 
     def require(self, *commands: Words) -> None:
@@ -211,7 +209,7 @@ class NodeView:
         await trio.sleep(seconds)
 
 
-def _start_query(query: Callable[[Callable[[T], None]], None]) -> trio.MemoryReceiveChannel[T]:
+def _start_query[T](query: Callable[[Callable[[T], None]], None]) -> trio.MemoryReceiveChannel[T]:
     """Start a query that takes a callback. Its result arrives on the returned channel."""
     sender, receiver = trio.open_memory_channel[T](1)
     query(sender.send_nowait)

@@ -7,7 +7,7 @@ returns those only after catching up with the metadata.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from redraft.cluster.slot_moves import CancelMove, MoveSlots, SplitShard
 from redraft.errors import CommandError
@@ -15,19 +15,18 @@ from redraft.node.node import SessionContext
 from redraft.node.sessions.session import NO_REPLY
 from redraft.sharding.placement.placement import Placement
 
-_Change = TypeVar("_Change", SplitShard, MoveSlots, CancelMove)
 _Answer = list[int] | int
 """The reply of a command that has nothing to change."""
 
 
-def submit_plan(
-    context: SessionContext, argv: list[bytes], plan: Callable[[], _Change | _Answer], ask: Callable[[_Change], Any]
+def submit_plan[Change: (SplitShard, MoveSlots, CancelMove)](
+    context: SessionContext, argv: list[bytes], plan: Callable[[], Change | _Answer], ask: Callable[[Change], Any]
 ) -> Any:
     """Propose the change that `plan` returns. If it returns a reply or raises CommandError instead, catch up with the
     metadata and plan again."""
     session = context.session  # the context is reused for other clients
 
-    def outcome() -> _Change | _Answer | CommandError:
+    def outcome() -> Change | _Answer | CommandError:
         try:
             return plan()
         except CommandError as refusal:

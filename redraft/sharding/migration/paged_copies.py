@@ -7,7 +7,7 @@ that snapshot to a new one is sent (`commands.slot_patches`). Meanwhile the imag
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
-from typing import TypeVar, cast
+from typing import cast
 
 from redraft.commands.slot_patches import patches_of
 from redraft.keyspace import bulk
@@ -21,8 +21,6 @@ from redraft.values.value import AnyValue
 
 NamedKey = tuple[bytes, bytes]
 """A database number and a key."""
-
-T = TypeVar("T")
 
 
 class PagedCopies:
@@ -92,7 +90,7 @@ class PagedCopies:
         self._pages.pins.setdefault((self, named), []).append(snapshot)
         return snapshot
 
-    def _counted(self, chunks: Iterable[T]) -> Iterator[T]:
+    def _counted[T](self, chunks: Iterable[T]) -> Iterator[T]:
         for chunk in chunks:
             self.chunks += 1
             yield chunk

@@ -16,12 +16,11 @@ from collections.abc import Callable, Iterator, MutableSequence, Sequence
 from functools import cache, lru_cache
 from itertools import accumulate, pairwise, repeat
 from os.path import commonprefix
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from redraft.errors import CorruptDataError
 from redraft.values.btree.page import Page
 
-Item = TypeVar("Item")
 Splice = tuple[int, int, bytes | None]
 """The first and the end position of some strings, and the one that replaces them, if any."""
 
@@ -35,7 +34,7 @@ _span_at = struct.Struct("<xII").unpack_from
 _offset_at = struct.Struct("<xI").unpack_from
 
 
-class Kind(Generic[Item]):
+class Kind[Item]:
     """How a tree measures, orders and encodes its items. Items are immutable."""
 
     is_sorted = False
@@ -82,7 +81,7 @@ class Kind(Generic[Item]):
         """A new live leaf."""
         return list(items)
 
-    def offset_of(self, items: Sequence[Item], key: Any) -> int:
+    def offset_of(self, items: Sequence[Any], key: Any) -> int:
         """The number of a sorted leaf's items that are below a key."""
         return bisect_left(items, key, key=self.key)
 
@@ -120,7 +119,7 @@ class PackedStrings(Sequence[bytes]):
         return [record[start:end] for start, end in pairwise(offsets)]
 
     def __iter__(self) -> Iterator[bytes]:
-        return iter(self[:])
+        return iter(self[:])  # type: ignore[no-any-return]
 
     @property
     def size_bytes(self) -> int:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, ClassVar, Protocol, Self, TypeVar
+from typing import Any, ClassVar, Protocol, Self
 
 from redraft.values.btree.kinds import Kind
 from redraft.values.btree.store import PageStore
@@ -12,8 +12,6 @@ from redraft.values.value import AnyValue
 
 HEADER_BYTES = 256
 """The memory of a header for each of its trees."""
-
-T = TypeVar("T", bound=Tree[Any])
 
 
 def trees_bytes(trees: list[Tree[Any]]) -> int:
@@ -24,7 +22,7 @@ def trees_bytes(trees: list[Tree[Any]]) -> int:
 class TreeOpener(Protocol):
     """Opens the stored trees of a header, in the order of `Paged.trees`."""
 
-    def __call__(self, cls: Callable[..., T], kind: Kind[Any]) -> T: ...
+    def __call__[T: Tree[Any]](self, cls: Callable[..., T], kind: Kind[Any]) -> T: ...
 
 
 class Paged:

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from itertools import filterfalse, pairwise
 from typing import Any
 
-from redraft.values.btree.kinds import ITEMS_PER_EDIT, Item, PackedStrings, Splice
+from redraft.values.btree.kinds import ITEMS_PER_EDIT, PackedStrings, Splice
 from redraft.values.btree.page import Page
 from redraft.values.btree.tree import ITEMS_PER_READ, Path, Tree
 
@@ -18,7 +18,7 @@ FIRST_RUN_ITEMS = 8
 """An iteration copies this many items first, since most end early."""
 
 
-class SortedTree(Tree[Item]):
+class SortedTree[Item](Tree[Item]):
     """Has the methods of `LargeOrder`. Items may be added by position only at the end."""
 
     __slots__ = ()
@@ -116,7 +116,7 @@ class SortedTree(Tree[Item]):
         """Like `remove` and `add`, for items of a fixed size. Close ones change one leaf and no count."""
         _, leaf = self._own_path_to(old)
         items = leaf.content
-        offset = bisect_left(items, old)
+        offset = bisect_left(items, old)  # type: ignore[call-overload]
         assert items[offset] == old
         if 0 < offset < leaf.count - 1 and items[offset - 1] < new < items[offset + 1]:
             items[offset] = new

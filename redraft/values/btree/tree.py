@@ -15,10 +15,10 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, MutableSequence, Sequence
 from itertools import accumulate, chain, islice, pairwise
-from typing import Any, Generic, NamedTuple, Self, cast, overload
+from typing import Any, NamedTuple, Self, cast, overload
 
 from redraft.values.btree.cache import CHILD_BYTES, PAGE_OVERHEAD_BYTES
-from redraft.values.btree.kinds import ITEMS_PER_EDIT, Item, Kind, PackedStrings
+from redraft.values.btree.kinds import ITEMS_PER_EDIT, Kind, PackedStrings
 from redraft.values.btree.page import Branch, Page, Reference, count_of, size_of, weight_of
 from redraft.values.btree.store import PageStore
 
@@ -41,7 +41,7 @@ class Root(NamedTuple):
     page: Reference
 
 
-class Tree(Generic[Item]):
+class Tree[Item]:
     """Has the methods of a list that the data types use. Positions must be valid, and slices have no step."""
 
     __slots__ = ("_epoch", "_former_epoch", "_twin_epoch", "height", "kind", "root", "store")

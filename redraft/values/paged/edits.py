@@ -6,7 +6,7 @@ after each of them, or for a composite value at least its sequences are. `values
 
 from __future__ import annotations
 
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
@@ -176,10 +176,10 @@ class WriteItem(_Edit, tag=21):
     parts: list[tuple[int, bytes]]
 
 
-_CompositeEdit: TypeAlias = SetState | DeleteItems | InsertItems | WriteItem
-_GroupEdit: TypeAlias = SetGroup | RemoveGroup | AddPending | RemovePending | SetTime | RemoveTime
-_StreamEdit: TypeAlias = SetHeader | SetCounters | AddNode | SetProducer | RemoveProducer | _GroupEdit
-Edit: TypeAlias = Write | Insert | Delete | SetField | AddMember | RemoveMember | _StreamEdit | _CompositeEdit
+type _CompositeEdit = SetState | DeleteItems | InsertItems | WriteItem
+type _GroupEdit = SetGroup | RemoveGroup | AddPending | RemovePending | SetTime | RemoveTime
+type _StreamEdit = SetHeader | SetCounters | AddNode | SetProducer | RemoveProducer | _GroupEdit
+type Edit = Write | Insert | Delete | SetField | AddMember | RemoveMember | _StreamEdit | _CompositeEdit
 
 
 def apply(value: Any, edit: Edit, limits: Thresholds, offset_ms: int) -> None:

@@ -15,9 +15,9 @@ import msgspec
 from redraft.errors import CorruptDataError
 from redraft.values import codec
 from redraft.values.btree.kinds import Kind
-from redraft.values.btree.paged import Paged, T
+from redraft.values.btree.paged import Paged
 from redraft.values.btree.store import PageStore
-from redraft.values.btree.tree import Root
+from redraft.values.btree.tree import Root, Tree
 from redraft.values.composite import Composite
 from redraft.values.paged.composite import paged_class
 from redraft.values.paged.hash import PagedExpiringHash, PagedHash
@@ -67,7 +67,7 @@ def decode(record: bytes, store: PageStore) -> tuple[AnyValue, int | None]:
     try:
         tag, state, roots = _decode(codec.with_deadline(record, None)[1:])
 
-        def open_tree(cls: Callable[..., T], kind: Kind[Any]) -> T:
+        def open_tree[T: Tree[Any]](cls: Callable[..., T], kind: Kind[Any]) -> T:
             return cls(store, kind, roots.pop(0))
 
         if (paged := _maybe_class(tag)) is None:

@@ -24,7 +24,7 @@ from redraft.values.btree.paged import Paged, TreeOpener
 from redraft.values.btree.sorted_tree import SortedTree
 from redraft.values.btree.store import PageStore
 from redraft.values.btree.tree import Tree
-from redraft.values.members import Item, Members
+from redraft.values.members import Members
 from redraft.values.scan_order import INDEXED_MEMBERS, POSITIONS, scan_position, scan_positions
 
 POSITION_BITS = 32
@@ -106,10 +106,10 @@ class PagedMembers(Paged, Members):
             for position, other in zip(positions, others, strict=True)
         ]
 
-    def pick(self, column: Sequence[Item], positions: Sequence[int]) -> list[Item]:
+    def pick[Item](self, column: Sequence[Item], positions: Sequence[int]) -> list[Item]:
         return super().pick(column, positions) if len(positions) < BULK_MEMBERS else tree_of(column).at(positions)
 
-    def look_up(self, column: Sequence[Item], others: list[bytes]) -> list[Item | None]:
+    def look_up[Item](self, column: Sequence[Item], others: list[bytes]) -> list[Item | None]:
         if len(others) < BULK_MEMBERS:
             return super().look_up(column, others)
         positions = self.positions_of(others)

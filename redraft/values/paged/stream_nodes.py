@@ -84,7 +84,7 @@ class _PackedNodes(Sequence[Node]):
         )
 
     def __iter__(self) -> Iterator[Node]:
-        return iter(self[:])
+        return iter(self[:])  # type: ignore[no-any-return]
 
 
 _recent: list[tuple[bytes, Node]] = []

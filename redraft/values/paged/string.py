@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, ClassVar, Self, TypeAlias, TypeGuard
+from typing import Any, ClassVar, Self, TypeGuard
 
 from redraft.values import codec
 from redraft.values.btree.kinds import STRINGS
@@ -119,7 +119,7 @@ class PagedString(Paged):
         assert len(self._chunks) == -(-self._length // self.chunk_bytes)
 
 
-AnyString: TypeAlias = bytes | bytearray | PagedString
+AnyString = bytes | bytearray | PagedString
 
 
 def is_raw(value: object) -> TypeGuard[bytearray | PagedString]:

@@ -212,7 +212,7 @@ def test_no_bytes_crash_or_hang_the_server(client: Connection, shared: Server, s
                     sock.shutdown(socket.SHUT_WR)
                     while sock.recv(1 << 16):
                         pass
-            except (BrokenPipeError, ConnectionResetError):
+            except BrokenPipeError, ConnectionResetError:
                 pass
             except OSError as error:
                 if error.errno != errno.ENOTCONN:  # the server closed before the half-close

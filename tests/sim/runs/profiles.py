@@ -7,13 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from upgrade.releases import RELEASES
 
 from sim.machines.events import MS, SECOND
-
-T = TypeVar("T")
 
 PROFILES: dict[str, dict[str, Any]] = {
     # The base of every seeded bug. Turn a new workload off here, so that the seeds that detect them stay valid.
@@ -212,7 +210,7 @@ def draws_scenarios() -> bool:
     return parameter("scenarios", True)
 
 
-def parameter(name: str, drawn: T) -> T:
+def parameter[T](name: str, drawn: T) -> T:
     """Return the value that a profile fixes, or else the drawn one."""
     value: T = _fixed.get(name, drawn)
     return value

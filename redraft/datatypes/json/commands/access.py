@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import islice
-from typing import TypeVar
 
 from redraft.commands import errors
 from redraft.commands.context import Context
@@ -16,8 +15,6 @@ from redraft.datatypes.json.path_syntax import absolute
 from redraft.datatypes.json.text import TYPE_NAMES, Json
 from redraft.errors import CommandError
 from redraft.levels import JSON_AND_SEARCH
-
-T = TypeVar("T")
 
 NO_KEY = "ERR could not perform this operation on a key that doesn't exist"
 MAX_TARGETS = 100_000
@@ -68,7 +65,7 @@ def find(context: Context, key: bytes, document: Document, path: Path) -> list[M
     return path.find(root_of(context, key, document), document.text_bytes)
 
 
-def limited(targets: Iterable[T], max_targets: int = MAX_TARGETS) -> list[T]:
+def limited[T](targets: Iterable[T], max_targets: int = MAX_TARGETS) -> list[T]:
     """The matches or edits of a write. Raises CommandError if there are too many."""
     if len(found := list(islice(targets, max_targets + 1))) > max_targets:
         raise CommandError(f"ERR this JSON write may match at most {max_targets} values: divide it with slices")

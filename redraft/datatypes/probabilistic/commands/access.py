@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from redraft.commands import errors
 from redraft.commands.command import Basis, Growth, Handler, PageGrowth, RefusedWriteError, UnknownGrowthError
@@ -21,9 +21,6 @@ from redraft.levels import MODULE_TYPES
 from redraft.resp.reply import Map, Status
 from redraft.values.btree.paged import Paged
 from redraft.values.composite import Composite
-
-V = TypeVar("V", bound=Composite[Any])
-T = TypeVar("T")
 
 NOT_FOUND, EXISTS = "ERR not found", "ERR item exists"
 """The errors of the filters' commands."""
@@ -59,14 +56,14 @@ class Group:
         return self._command(name, arity, f"write {flags}", **defaults | details)
 
 
-def required(context: Context, key: bytes, cls: type[V], missing: str) -> V:
+def required[V: Composite[Any]](context: Context, key: bytes, cls: type[V], missing: str) -> V:
     """The value at a key, read-only. Raises CommandError with the text `missing`, or WRONGTYPE."""
     if (value := context.collection(key, cls)) is None:
         raise CommandError(missing)
     return value
 
 
-def store(context: Context, key: bytes, value: V) -> V:
+def store[V: Composite[Any]](context: Context, key: bytes, value: V) -> V:
     """Store a new value under a key that does not exist."""
     context.db.delete_if_expired(key, context.now_ms)
     context.db.put(key, value)
@@ -145,7 +142,7 @@ def adds_items(cls: type[AnyFilter], default: AnyFilter) -> Growth:
     return Growth(Basis.RARE, estimate, max_bytes=max_bytes)
 
 
-def _checked(parse: Callable[[list[bytes]], T], argv: list[bytes]) -> T:
+def _checked[T](parse: Callable[[list[bytes]], T], argv: list[bytes]) -> T:
     try:
         return parse(argv)
     except CommandError as error:
@@ -173,7 +170,7 @@ def _allocated_bytes(context: Context, value: AnyFilter, items: list[bytes]) -> 
     return size_bytes
 
 
-def changes_blocks(blocks_per_item: Callable[[Any], int], cls: type[V]) -> PageGrowth:
+def changes_blocks[V: Composite[Any]](blocks_per_item: Callable[[Any], int], cls: type[V]) -> PageGrowth:
     """The page growth of a write that changes some blocks for each argument. Their number depends on the value."""
 
     def estimate(context: Context, argv: list[bytes]) -> int:

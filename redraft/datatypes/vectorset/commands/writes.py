@@ -200,7 +200,7 @@ def vload(context: Context, argv: list[bytes]) -> Reply:
     _check_start(argv[2])
     try:
         content = payload.load(argv[2])
-    except (FooterError, PayloadError):
+    except FooterError, PayloadError:
         raise CommandError(errors.BAD_DATA) from None
     assert isinstance(content, rdb_form.VectorSetContent)
     value = context.collection(key := argv[1], VectorSet)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from itertools import product
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from redraft.features.search.engine.expressions import Expression, Record, Scope
 from redraft.features.search.engine.functions import Value, is_true, sort_key
@@ -59,7 +59,7 @@ class Group(NamedTuple):
     reducers: list[Reducer]
 
 
-AggregationStep: TypeAlias = Apply | Filter | Arrange | Group
+type AggregationStep = Apply | Filter | Arrange | Group
 
 
 def properties_of(step: AggregationStep) -> list[bytes]:

@@ -124,7 +124,7 @@ class _Fields(Source):
         return ABSENT if (found := self._value.get(identifier)) is None else found
 
     def everything(self, *, as_array: bool) -> Iterator[tuple[bytes, bytes]]:
-        return iter(self._value.items())
+        return iter(self._value.items())  # type: ignore[no-any-return]
 
 
 class _HashSource(_Fields):

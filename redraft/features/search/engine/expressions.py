@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import lru_cache
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from redraft.common.text_parser import TextError, TextParser
 from redraft.errors import CommandError
@@ -15,7 +15,7 @@ from redraft.features.search.engine.work import Work
 
 MAX_EXPRESSION_BYTES, MAX_TOKENS = 16_384, 256
 
-Record: TypeAlias = dict[bytes, Value]
+type Record = dict[bytes, Value]
 """A row of an aggregation."""
 
 _GRAMMAR = r"""

@@ -7,7 +7,7 @@ import math
 import re
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from typing import Any, TypeAlias
+from typing import Any
 
 from redraft.common import portable_math
 from redraft.errors import CommandError
@@ -15,7 +15,7 @@ from redraft.features.search.engine.numbers import format_number, maybe_number, 
 from redraft.features.search.engine.unicode import lowered, uppered
 from redraft.values.geohash import PORTABLE, distance_m
 
-Value: TypeAlias = "float | bytes | tuple[Value, ...] | None"
+type Value = float | bytes | tuple[Value, ...] | None
 
 MAX_STRING_BYTES = 1 << 20
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -94,7 +94,7 @@ def compare_strictly(sign: str, left: Value, right: Value) -> float:
 def _power(base: float, exponent: float) -> float:
     try:
         return portable_math.power(base, exponent)
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         if base < 0 and exponent % 1:
             return math.nan
         return math.copysign(math.inf, base) if exponent % 2 == 1 else math.inf
@@ -202,7 +202,7 @@ def _parsetime(value: Value, pattern: Value) -> Value:
     try:
         time = datetime.strptime(_string(value)[:256].decode("latin-1"), _time_format(pattern))
         return float(calendar.timegm(time.utctimetuple()))
-    except (ValueError, OverflowError, re.error):
+    except ValueError, OverflowError, re.error:
         return None
 
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
 import msgspec
 
 from redraft.features.search.engine.documents import Cell
@@ -160,7 +158,7 @@ class TagValues(_Request, frozen=True, tag=12):
     field: bytes
 
 
-Request: TypeAlias = TagValues | Names | Exists | Describe | Count | Rank | Fetch | Open | More
+type Request = TagValues | Names | Exists | Describe | Count | Rank | Fetch | Open | More
 
 
 class Row(msgspec.Struct, array_like=True, gc=False):

@@ -6,7 +6,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from heapq import heappop, heappush, heapreplace
 from itertools import chain
-from typing import Any, TypeAlias
+from typing import Any
 
 from redraft.features.search.engine.functions import Value, sort_key
 from redraft.features.search.engine.messages import Row, row_bytes
@@ -17,8 +17,8 @@ SORTED_ITEMS, MERGED_RUNS = 512, 8
 _LAST = (9, 0)
 _COMPLEMENT = bytes(range(255, -1, -1))
 
-Order: TypeAlias = Callable[[Row], Any]
-RowSource: TypeAlias = Callable[[], Computation[list[Row]]]
+type Order = Callable[[Row], Any]
+type RowSource = Callable[[], Computation[list[Row]]]
 """Returns its next rows, and finally none."""
 
 

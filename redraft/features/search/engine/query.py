@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 
 class Everything(NamedTuple):
@@ -79,7 +79,7 @@ class Optional(NamedTuple):
     child: Node
 
 
-Node: TypeAlias = (
+type Node = (
     Everything | Word | Phrase | Pattern | Tags | Range | Missing | Scoped | Attributed | AllOf | AnyOf | Not | Optional
 )
 

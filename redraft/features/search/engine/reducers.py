@@ -66,7 +66,7 @@ def _sum(numbers: list[float]) -> float:
     """Python's `sum` rounds differently from version 3.12 on."""
     try:
         return math.fsum(numbers)
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         return float(sum(numbers))
 
 

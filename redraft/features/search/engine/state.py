@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from redraft.errors import CommandError
 from redraft.features.search.engine.functions import Value
 
-C = TypeVar("C", bound=list[Any] | dict[Any, Any])
 SMALL_ITEMS, PARTITIONS = 1024, 127
 RECORD_BYTES, VALUE_BYTES = 250, 60
 TOO_MUCH_STATE = "OOM the rows or groups that the query holds exceed the reply limit: use fewer, or load fewer fields"
@@ -39,7 +38,7 @@ class State:
         if self.size_bytes > self.limit_bytes:
             raise CommandError(TOO_MUCH_STATE)
 
-    def keep(self, container: C) -> C:
+    def keep[C: list[Any] | dict[Any, Any]](self, container: C) -> C:
         """Register a container that may become large."""
         self.containers.append(container)
         return container

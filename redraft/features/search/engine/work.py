@@ -4,12 +4,10 @@ machine nor a cold value makes a query fail."""
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator, Sequence
-from typing import TypeAlias, TypeVar
 
 from redraft.errors import CommandError
 
-T = TypeVar("T")
-Computation: TypeAlias = Generator[float, None, T]
+type Computation[T] = Generator[float, None, T]
 """A computation that yields the work of each step. A unit takes roughly a microsecond."""
 
 STEP_WORK = 200
@@ -43,7 +41,7 @@ class Work:
         return done
 
 
-def limited(steps: Computation[T], limit: int) -> Computation[T]:
+def limited[T](steps: Computation[T], limit: int) -> Computation[T]:
     """The same steps, which raise CommandError once they exceed a limit."""
     if limit == NO_LIMIT:
         return (yield from steps)
@@ -56,7 +54,7 @@ def limited(steps: Computation[T], limit: int) -> Computation[T]:
         yield units
 
 
-def finish(steps: Computation[T]) -> T:
+def finish[T](steps: Computation[T]) -> T:
     """Run all steps."""
     try:
         while True:
@@ -70,6 +68,6 @@ def spans(length: int, size: int) -> Iterator[slice]:
     return (slice(start, min(length, start + size)) for start in range(0, length, size))
 
 
-def batches(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
+def batches[T](items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
     """Divide a sequence into consecutive parts."""
     return map(items.__getitem__, spans(len(items), size))

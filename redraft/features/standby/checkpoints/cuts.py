@@ -15,7 +15,6 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
 from itertools import count, islice
-from typing import TypeVar
 
 from redraft.errors import CommandError, CorruptDataError, StorageError
 from redraft.ids import GroupId
@@ -32,8 +31,6 @@ log = logging.getLogger("redraft.replication")
 
 MAX_CUTS = 4
 RESERVATION_MS, POLL_MS = 30_000, 5
-
-T = TypeVar("T")
 
 
 class MissedCutError(StorageError):
@@ -58,7 +55,7 @@ class Reservation:
         self.resources = ExitStack()
         """Closed by the last job."""
 
-    async def run(self, action: Callable[[], T]) -> T:
+    async def run[T](self, action: Callable[[], T]) -> T:
         """Call a function in a worker thread. Raises StorageError."""
         results, failures, done = list[T](), list[tuple[type[StorageError], str]](), Future[None]()
 

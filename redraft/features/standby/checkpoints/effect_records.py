@@ -20,7 +20,7 @@ CALL_BYTES = 48
 _PLAIN_STRING = codec.header(codec.TAG_STRING, None)
 
 
-def chunks(checkpoint: Checkpoint) -> Generator[bytes, None, None]:
+def chunks(checkpoint: Checkpoint) -> Generator[bytes]:
     """Yield commands, each time beginning with SELECT. Raises StorageError."""
     selected, size, pairs, calls = 0, 0, list[bytes](), list[list[bytes]]()
 

@@ -198,7 +198,7 @@ def _next_chunks(chunks: Iterator[bytes]) -> list[bytes]:
     return [*islice(chunks, READ_CHUNKS)]
 
 
-def _chunks(checkpoints: list[Checkpoint], encoding: str) -> Generator[bytes, None, None]:
+def _chunks(checkpoints: list[Checkpoint], encoding: str) -> Generator[bytes]:
     """Nothing counts as expired, since later effects may refer to it."""
     for each in checkpoints:
         if encoding == EFFECTS:

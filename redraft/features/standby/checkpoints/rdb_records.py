@@ -68,7 +68,7 @@ def requirements_of(checkpoints: Iterable[Checkpoint], now_ms: int, *, allows_lo
     return Requirements.of(features, needs)
 
 
-def chunks(checkpoint: Checkpoint, parts: RdbContents, rdb_format: Format, now_ms: int) -> Generator[bytes, None, None]:
+def chunks(checkpoint: Checkpoint, parts: RdbContents, rdb_format: Format, now_ms: int) -> Generator[bytes]:
     """Yield a checkpoint's records, and then AUX records that count what the format could not hold."""
     buffer = bytearray()
     with checkpoint.open() as contents:

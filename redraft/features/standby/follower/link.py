@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
@@ -21,7 +21,6 @@ from redraft.keyspace.replication import Peer, encode
 from redraft.node.base.coroutines import Future, Task, is_done_within, wait_for_any
 from redraft.node.base.state import NodeState, ShardState
 
-T = TypeVar("T")
 TLS_SCHEME = "rediss://"
 HELLO_TIMEOUT_MS, TIMEOUT_MS = 3000, 15_000
 MIN_STALL_MS, MAX_STALL_MS = 10_000, 270_000
@@ -76,12 +75,12 @@ class _Channel:
             self.close()
             raise CommandError(f"ERR {self.address} now belongs to another cluster")
 
-    async def ask(self, request: Request, answer: type[T], timeout_ms: int = TIMEOUT_MS) -> T:
+    async def ask[T](self, request: Request, answer: type[T], timeout_ms: int = TIMEOUT_MS) -> T:
         """Send a request, and decode its answer."""
         reply = await self._call([b"REDRAFT", b"STREAM", encode(request)], timeout_ms)
         try:
             return msgspec.msgpack.decode(reply, type=answer)
-        except (msgspec.DecodeError, TypeError):
+        except msgspec.DecodeError, TypeError:
             self.close()
             raise CommandError(f"ERR {self.address} is not a redraft node of a compatible version") from None
 
@@ -188,7 +187,7 @@ class Link:
         usable = [each for each in identity.addresses if _is_plain(each) and (is_near or not is_local(each))]
         return Peer(identity.cluster, self.peer.addresses, tuple(scheme + each for each in usable))
 
-    async def ask(self, request: Request, answer: type[T]) -> T:
+    async def ask[T](self, request: Request, answer: type[T]) -> T:
         """Send a request to the connected node, and to another if its answer is late. Raises CommandError."""
         await self.connect()
         node, channel = self._node, self._channel
@@ -208,7 +207,7 @@ class Link:
         finally:
             original.cancel()
 
-    async def _maybe_ask_others(
+    async def _maybe_ask_others[T](
         self, addresses: list[str], request: Request, answer: type[T], original: Task[T]
     ) -> T | None:
         """Repeat a late request at one of some addresses. If that node answers first, it replaces the connected one."""

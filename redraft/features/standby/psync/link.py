@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -37,7 +37,6 @@ KEEPALIVE_MS, MAX_POLL_MS = 1000, 50
 MULTI, EXEC, PING, GETACK = (pack_large(each.split()) for each in (b"MULTI", b"EXEC", b"PING", b"REPLCONF GETACK *"))
 RDB_END_BYTES = 9
 
-T = TypeVar("T")
 decode_position = msgspec.msgpack.Decoder(Position).decode
 
 
@@ -158,7 +157,7 @@ class Link:
             await sleep(self._node, pause_ms)
             pause_ms = min(2 * pause_ms + 1, MAX_POLL_MS)
 
-    async def with_newlines(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def with_newlines[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Keep the follower waiting for its reply or snapshot."""
         task = Task(self._node, coroutine)
         try:

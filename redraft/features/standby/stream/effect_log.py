@@ -104,9 +104,7 @@ class EffectLog:
         self.end(shard)
         self._open[shard] = EffectSpan(shard, point, point, records=[])
 
-    def append(
-        self, shard: int, point: Point, record: Record | None, steps: Generator[None, None, None] | None = None
-    ) -> None:
+    def append(self, shard: int, point: Point, record: Record | None, steps: Generator[None] | None = None) -> None:
         """Add a shard's next entry. For `steps`, see `EffectRecorder.unfinished`."""
         if (segment := self._open[shard]).last.term != point.term:
             self.save(shard)

@@ -87,7 +87,7 @@ class KeyHistory:
                 departures = self._search_since_watch(group, own)
                 if group != self._shard.group:
                     self._search_since_arrival(own, departures)
-        except (_MayBeWrittenError, CompactedError):
+        except _MayBeWrittenError, CompactedError:
             return True
         return False
 

@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from redraft.keyspace.waiters import DbKey
 
-T = TypeVar("T")
 GROUPS_PER_REMOVAL = 8
 """A component is rebuilt once it has at most this many groups for each removal that may have split it."""
 
@@ -106,7 +105,7 @@ class LinkedKeys:
                 self._join(remaining)
 
 
-def count_down(counts: Counter[T], names: Iterable[T]) -> set[T]:
+def count_down[T](counts: Counter[T], names: Iterable[T]) -> set[T]:
     """Subtract one for each name. Removes and returns those that reach zero."""
     gone = set()
     for name in names:

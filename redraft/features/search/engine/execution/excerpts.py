@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 import numpy
 
@@ -30,7 +29,7 @@ _SEPARATORS = b" \t!\"#$%&'()*+,-./:;<=>?@[]^`{|}~"
 _LETTERS = bytes(each for each in range(256) if each not in _SEPARATORS)
 _SPACES = re.compile(rb"\s+")
 
-_Words: TypeAlias = dict[bytes, float]
+type _Words = dict[bytes, float]
 """The words by which a document matched. A rarer one has a higher score."""
 
 

@@ -6,7 +6,6 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import compress, count
-from typing import TypeAlias
 
 import numpy
 from rapidfuzz.distance.Levenshtein import distance
@@ -16,7 +15,7 @@ from redraft.features.search.engine.index.layouts import terms_with_stem
 from redraft.features.search.engine.unicode import characters
 from redraft.features.search.engine.work import STEP_WORK, Computation, batches, spans
 
-Expansion: TypeAlias = Callable[[Column], Computation[Array]]
+type Expansion = Callable[[Column], Computation[Array]]
 """Returns the distinct codes of the terms."""
 
 

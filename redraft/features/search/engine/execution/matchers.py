@@ -11,7 +11,7 @@ import math
 from bisect import bisect_left
 from collections.abc import Sequence
 from operator import attrgetter
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import numpy
 
@@ -26,7 +26,7 @@ from redraft.features.search.engine.schema import TEXT, Field
 from redraft.features.search.engine.work import Computation, batches, spans
 from redraft.values.geohash import EARTH_RADIUS_M, is_within
 
-Mask: TypeAlias = Array | None
+type Mask = Array | None
 """None stands for no documents. A mask that was passed or returned must not be changed."""
 
 

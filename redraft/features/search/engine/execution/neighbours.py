@@ -94,7 +94,8 @@ class Distances:
         if self.options.metric == "IP":
             return 1 - dots
         distances = 1 - dots / (_norms(vectors) * self.norm)
-        return numpy.where(numpy.isfinite(distances), numpy.where(distances < 1e-15, 0, distances), 1)
+        rounded: Array = numpy.where(numpy.isfinite(distances), numpy.where(distances < 1e-15, 0, distances), 1)
+        return rounded
 
 
 def _norms(vectors: Array) -> Array:

@@ -37,7 +37,7 @@ def lowest(values: Array, count: int) -> Array:
     last = numpy.partition(values, count - 1)[count - 1]
     chosen, tied = (values < last, values == last) if last == last else (values == values, values != values)
     chosen[tied.nonzero()[0][: count - numpy.count_nonzero(chosen)]] = True
-    return chosen.nonzero()[0]  # type: ignore[no-any-return]
+    return chosen.nonzero()[0]
 
 
 class Ranked:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import chain, compress, count, islice, pairwise, starmap
 from operator import itemgetter
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import numpy
 from numpy.typing import NDArray
@@ -21,7 +21,7 @@ from numpy.typing import NDArray
 from redraft.features.search.engine.ordering import aligned_parts, sorted_in_steps
 from redraft.features.search.engine.work import Computation, batches, spans
 
-Array: TypeAlias = NDArray[Any]
+type Array = NDArray[Any]
 STEP_VALUES, STEP_BYTES, STEP_TERMS = 8192, 512 << 10, 1024
 TERM_BYTES = 48
 LARGE_BYTES = 8192
@@ -55,7 +55,7 @@ class Column:
 
     def present(self) -> Array:
         """The mask of the documents that have a value."""
-        return self.starts[1:] != self.starts[:-1]  # type: ignore[no-any-return]
+        return self.starts[1:] != self.starts[:-1]
 
     def firsts(self, positions: Array, missing: float) -> Array:
         """The first value of some documents, in the type of `missing`."""

@@ -7,7 +7,7 @@ from array import array
 from collections.abc import Container, Iterator
 from functools import cache, lru_cache, partial
 from itertools import filterfalse
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy
 from xxhash import xxh32_intdigest as hash_of
@@ -21,7 +21,7 @@ from redraft.features.search.engine.vectors import type_code_of
 from redraft.features.search.engine.words import breaks_in, stem_of, words_of
 from redraft.features.search.engine.work import Computation
 
-Name: TypeAlias = tuple[str, bytes]
+type Name = tuple[str, bytes]
 
 VALUES = "values"
 """A field's numbers, points or vectors, or its first string."""
