@@ -26,16 +26,16 @@ REQUESTS = {
 }
 LIMITS = [  # nodes, shards, request, ms between requests; calls and bytecodes per request
     (1, 1, "GET", 1, 34, 1_400),
-    (1, 1, "SET", 1, 106, 4_350),
-    (1, 1, "script", 1, 165, 7_050),
-    (1, 8, "SET", 1, 113, 4_600),
-    (1, 8, "MULTI", 4, 734, 24_800),
-    (3, 1, "SET", 2, 415, 16_500),
-    (3, 1, "SET", 250, 2_595, 85_200),
-    (3, 6, "GET", 1, 126, 4_150),
-    (3, 6, "SET", 4, 907, 33_550),
-    (3, 6, "MULTI", 15, 3_531, 124_750),
-    (3, 6, "SET", 250, 3_236, 106_650),
+    (1, 1, "SET", 1, 106, 4_500),
+    (1, 1, "script", 1, 165, 7_100),
+    (1, 8, "SET", 1, 112, 4_750),
+    (1, 8, "MULTI", 4, 701, 25_250),
+    (3, 1, "SET", 2, 413, 17_250),
+    (3, 1, "SET", 250, 2_514, 87_650),
+    (3, 6, "GET", 1, 122, 4_200),
+    (3, 6, "SET", 4, 898, 34_800),
+    (3, 6, "MULTI", 15, 3_441, 128_650),
+    (3, 6, "SET", 250, 3_127, 109_850),
 ]
 
 
@@ -71,7 +71,7 @@ def work(nodes, shards, request, gap_ms):
 def test_a_request_stays_within_its_calls_and_bytecodes(nodes, shards, name, gap_ms, max_calls, max_bytecodes):
     calls, bytecodes = work(nodes, shards, name, gap_ms)
     assert 0 < calls <= max_calls
-    if sys.version_info[:2] == (3, 11):  # each version compiles differently
+    if sys.version_info[:2] == (3, 14):  # each version compiles differently
         assert 0 < bytecodes <= max_bytecodes
 
 
