@@ -23,9 +23,10 @@ def python(wanted: Path = PROGRAMS / "requirements.txt", home: Path = INSTALLED 
     if _is_missing(wanted, home):
         shutil.rmtree(home, ignore_errors=True)
         _run(sys.executable, "-m", "venv", "--without-pip", str(home))
-        # The file lists all dependencies, so no resolution is needed.
+        # The file lists all dependencies, so no resolution is needed. langchain-redis declares no support for 3.14.
         _run(sys.executable, "-m", "pip", "--python", str(interpreter), "install", "--requirement", str(wanted),
-             "--no-deps", "--no-compile", "--retries", "1", "--quiet", "--disable-pip-version-check")  # fmt: skip
+             "--no-deps", "--ignore-requires-python", "--no-compile", "--retries", "1", "--quiet",
+             "--disable-pip-version-check")  # fmt: skip
         _note(wanted, home)
     return interpreter
 
