@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 from collections import Counter
 from contextlib import suppress
@@ -25,7 +26,7 @@ def facts(server: Server, *missing: str) -> tuple[Counter[str], list[str]]:
     names = [*missing]
     for each in (process / "fd").iterdir():
         with suppress(FileNotFoundError):  # closed meanwhile
-            names.append(os.readlink(each).partition(":[")[0])
+            names.append(re.split(r":\[|#", os.readlink(each))[0])  # without the number of an unnamed file
     its_own = (f"{server.directory}/", f"{process}/")
     signals = [line for line in (process / "status").read_text().splitlines() if line.startswith("Sig")]
     return Counter(name.removeprefix(its_own[0]).removeprefix(its_own[1]) for name in names), signals

@@ -168,7 +168,8 @@ def test_the_survivor_of_a_lost_majority_becomes_a_cluster(operator: Operator) -
 
 def test_a_shard_without_replicas_is_refilled_without_rolling_back_the_others(operator: Operator) -> None:
     operator.create(3, initial_shards=3, replicas=1)
-    assert redraft("backup", "--to", operator.path / "backup", "-a", operator.address)[0] == 0
+    status, output = redraft("backup", "--to", operator.path / "backup", "-a", operator.address)
+    assert status == 0, output
     operator.ask("DEL", KEYS[0])
     operator.lose(3)
     first = operator.status("recover")

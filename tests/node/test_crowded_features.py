@@ -94,14 +94,17 @@ def with_held_keys():
 def test_waiting_operations_add_nothing_to_a_heartbeat():
     fleet = with_held_keys()
     grow = growth(fleet, fleet[1], lambda: [f"MSET {A} 1 {B} 1"])
-    grow(FEW)
-    fleet.pass_time(3 * RAFT_TICK_MS)
+    for _ in range(2):  # these start attempts, and only later operations stay in the queue
+        grow(FEW)
+        fleet.pass_time(1500)
+    queued = set()
 
     def idle():
+        queued.add(len(fleet[1].node.transactions.coordinator.queue))
         fleet.pass_time(RAFT_TICK_MS)
 
     assert_same_costs(fleet, grow, [idle])
-    assert len(fleet[1].node.transactions.coordinator.queue) >= 10 * FEW
+    assert queued == {2 * FEW, FEW + MANY}
 
 
 @pytest.mark.slow
