@@ -7,6 +7,7 @@ fingerprints of the last layer move to their other buckets. If that makes no roo
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator
 from typing import ClassVar, NamedTuple
 
 import msgspec
@@ -117,23 +118,29 @@ class CuckooFilter(Composite[Header]):
     def _layers_for_copies(self, items: list[bytes], *, is_exact: bool) -> int:
         """The most layers that the copies of one item can add. Each layer has at least one bucket for them."""
         bucket_size = self.header.bucket_size
-        bucket_count = self.header.layers[-1].bucket_count
-        repeated = [(probe_of(item), copies) for item, copies in Counter(items).items() if copies > bucket_size]
-        users = Counter(bucket for probe, _ in repeated for bucket in {each % bucket_count for each in probe.hashes})
-        most_copies = 0
-        for probe, copies in repeated:
-            # Another repeated item may take the free slots of a bucket that they share.
-            has_own_buckets = is_exact and all(users[each % bucket_count] == 1 for each in probe.hashes)
-            most_copies = max(most_copies, copies - (self._free_slots(probe) if has_own_buckets else 0))
-        return -(-most_copies // bucket_size)
+        repeated = {item: copies for item, copies in Counter(items).items() if copies > bucket_size}
+        excess = self._copies_without_slots(items, repeated) if is_exact and repeated else repeated.values()
+        return -(-max([0, *excess]) // bucket_size)
 
-    def _free_slots(self, probe: Probe) -> int:
-        """The number of free slots in an item's buckets."""
-        header = self.header
-        buckets = {(layer, number % layer.bucket_count) for layer in header.layers for number in probe.hashes}
-        if not header.count:  # a planned filter has no blocks to read
-            return len(buckets) * header.bucket_size
-        return sum([self._bucket(layer, number)[1].count(0) for layer, number in buckets])
+    def _copies_without_slots(self, items: list[bytes], repeated: dict[bytes, int]) -> Iterator[int]:
+        """For each repeated item, its copies less the free slots of its buckets that no earlier item may take."""
+        arrivals = Counter(dict.fromkeys([bucket for item in repeated for bucket in self._buckets_of(item)], 0))
+        last_places = {item: place for place, item in enumerate(items) if item in repeated}
+        for place, item in enumerate(items[: max(last_places.values()) + 1]):
+            buckets = self._buckets_of(item)
+            arrivals.update([bucket for bucket in buckets if bucket in arrivals])
+            if last_places.get(item) == place:
+                copies = repeated[item]
+                yield copies - sum([max(0, self._free_slots(*each) - (arrivals[each] - copies)) for each in buckets])
+
+    def _buckets_of(self, item: bytes) -> set[tuple[Layer, int]]:
+        """The layer and number of each of an item's buckets."""
+        hashes = probe_of(item).hashes
+        return {(layer, number % layer.bucket_count) for layer in self.header.layers for number in hashes}
+
+    def _free_slots(self, layer: Layer, number: int) -> int:
+        """The number of free slots in a bucket. A planned filter has no blocks to read."""
+        return self._bucket(layer, number)[1].count(0) if self.header.count else self.header.bucket_size
 
     def _next_layers_bytes(self, count: int) -> int:
         """The size of the next `count` layers, as far as the filter can grow."""

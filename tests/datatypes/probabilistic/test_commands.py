@@ -288,11 +288,13 @@ def test_copies_that_need_no_layer_do_not_get_a_large_insertion_refused(command,
 
 
 @pytest.mark.slow
-def test_repeated_items_that_share_a_bucket_do_not_let_other_items_fill_a_layer_unchecked():
+@pytest.mark.parametrize(("singles", "repeated"), [(0, 300), (20_000, 20)])
+def test_repeated_items_that_share_a_bucket_do_not_let_other_items_fill_a_layer_unchecked(singles, repeated):
     world = World(memory_capacity=64 << 20)
     client = world.connect()
     client.pipeline("CF.RESERVE k 131072 EXPANSION 2048", "CF.ADD k first")
-    items = [*map(str, sorted([*range(300)] * 4)), *[f"u{number}" for number in range(40_000)]]
+    items = [f"u{number}" for number in range(40_000)]
+    items[singles:singles] = map(str, sorted([*range(repeated)] * 4))
     assert "OOM" in repr(client("CF.INSERT", "k", "ITEMS", *items))
     assert world.node.shards[0].shard.keyspace.memory_bytes() < 1 << 20
 
