@@ -87,6 +87,8 @@ class GroupFacts:
     def __init__(self) -> None:
         self.leaders: dict[Term, NodeId] = {}
         self.votes: dict[tuple[NodeId, Term], NodeId] = {}
+        self.lost_votes: set[tuple[NodeId, Term]] = set()
+        """The keys of the `votes` that a disk rollback has erased."""
         self.entries: dict[tuple[Index, Term], tuple[Entry, Term]] = {}
         """Every entry ever written, with its predecessor's term."""
         self.committed: list[Entry] = []
@@ -237,6 +239,8 @@ class Invariants:
             for (voter, later), candidate in [*facts.votes.items()]:
                 if voter == candidate == machine.id and later > term and facts.leaders.get(later) != voter:
                     del facts.votes[voter, later]
+                elif voter == machine.id and later > term:
+                    facts.lost_votes.add((voter, later))
 
     # Messages.
 
@@ -273,7 +277,7 @@ class Invariants:
             self.granted_keys.on_message(machine, message)
 
     def _vote(self, machine: Machine, group: GroupId, term: Term, candidate: NodeId) -> None:
-        if candidate == machine.id and (machine.is_amnesiac() or term in machine.lost_terms.get(group, ())):
+        if candidate == machine.id and machine.is_amnesiac():
             # A node unaware of its state loss may request votes. Peers that know of the loss refuse them.
             return
         hard = machine.disk.durable[group].hard_state
@@ -282,7 +286,12 @@ class Invariants:
             hard.term > term or (hard.term, hard.vote) == (term, candidate),
             f"node {machine.id} sends its vote for {candidate} in term {term}, but the durable state is {hard}",
         )
-        known = self.groups[group].votes.setdefault((machine.id, term), candidate)
+        facts, ballot = self.groups[group], (machine.id, term)
+        if candidate == machine.id and ballot in facts.lost_votes and term not in facts.leaders:
+            # A rollback that erases only terms without a leader leaves the log whole, so `is_amnesiac` misses it.
+            facts.lost_votes.remove(ballot)
+            del facts.votes[ballot]
+        known = facts.votes.setdefault(ballot, candidate)
         require(known == candidate, f"node {machine.id} votes for {known} and for {candidate} in term {term}")
 
     # Reads.

@@ -195,8 +195,6 @@ class Machine:
         self.why_down = ""
         self.forgotten: dict[GroupId, MemoryStorage] = {}
         """Each group's log from before a disk rollback, kept until the node has recovered."""
-        self.lost_terms: dict[GroupId, range] = {}
-        """The terms in which the last disk rollback may have erased a vote, even if no term had a leader."""
         self.is_rejected = False
         """Whether it was removed from the cluster and is never restarted."""
         self.stands_by = False
@@ -1008,11 +1006,6 @@ class Machine:
         self.kill(power=True)
         self.forgotten = forgotten
         copy(self.disk)
-        self.lost_terms = {
-            group: range(self.disk.kept[group].hard_state.term + 1, log.hard_state.term + 1)
-            for group, log in forgotten.items()
-            if group in self.disk.kept
-        }
         self.cluster.invariants.roll_back(self)
 
     def is_amnesiac(self) -> bool:
