@@ -15,7 +15,7 @@ case "$1 $2" in
 "-c "*"!="*) [ {version} = 14 ] ;;
 "-c "*) [ {version} -ge 14 ] ;;
 "-m venv") mkdir -p "$4/bin" && rm -f "$4/bin/python" && ln -s "$0" "$4/bin/python" && [ {state} != no-ensurepip ] ;;
-"-m pip") echo "installed with {name}" ;;
+"-m pip") [ {state} != no-builds ] && echo "installed with {name}" ;;
 esac
 """
 INSTALLER = """#!/bin/sh
@@ -35,6 +35,7 @@ INSTALLER = """#!/bin/sh
         ({"python3.15": "15 ok", "python3.14": "14 ok"}, "python3.15", 0, "installed with python3.15\n"),
         ({"python3.11": "11 ok", "python3.14": "14 ok"}, "python3.11", 1, "PYTHON names none"),
         ({"python3.14": "14 no-ensurepip"}, "python3.14", 1, "python3-venv"),
+        ({"python3.15": "15 no-builds"}, "python3.15", 1, "installing redraft"),
         ({"python3": "11 ok"}, "", 1, "needs Python 3.14"),
     ],
 )
