@@ -89,6 +89,7 @@ def _checking_classes() -> tuple[type, type]:
             Database, _READ_KEYS, _WRITE_KEYS, lambda space, db, args: [(space.number_of(db), key) for key in args[0]]
         ),
         **_methods(Database, _READ_DATABASE, "", lambda space, db, args: [(space.number_of(db), None)]),
+        **_methods(Database, "memory_bytes", "", lambda *_: []),  # the reply limit measures any keys, and returns none
     })  # fmt: skip
     whole = _methods(Keyspace, "", "flush_database swap", lambda space, _, args: [(number, None) for number in args])
     return type("CheckedKeyspace", (Keyspace,), {"__slots__": (), "database": database, **whole}), database_class
