@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Generator
+from contextlib import AbstractContextManager, nullcontext
 from io import BytesIO
 from typing import Any
 
 from redraft.commands.context import Context
+from redraft.commands.links import needs_links
 from redraft.datatypes.all import TABLE
 from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
@@ -30,6 +32,21 @@ DROP_SHARE = 0.04
 
 Parser = Generator[None, None, Any]
 """Yields when it needs more input."""
+
+
+class _DirectCalls:
+    """Implements `LinkedCalls` for a keyspace that has all keys, so that the follower computes its own compactions."""
+
+    is_predicting = False
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+
+    def call(self, argv: list[bytes]) -> Any:
+        return invoke(self._context, TABLE.lookup_logged(argv), argv)
+
+    def all_or_nothing(self) -> AbstractContextManager[None]:
+        return nullcontext()  # any error fails the run
 
 
 class Follower:
@@ -158,6 +175,11 @@ class Follower:
         self._counts["PSYNC states"] += 1
 
     def _execute(self, argv: list[bytes]) -> Any:
-        reply = invoke(self._context, TABLE.lookup_logged(argv), argv)
+        calls = _DirectCalls(self._context)
+        if needs_links(reply := calls.call(argv)):
+            links = TABLE.lookup_logged(argv).links
+            assert links is not None
+            assert links.follow is not None
+            reply = links.follow(calls, argv)
         assert not isinstance(reply, CommandError), f"{argv} fails at the follower: {reply}"
         return reply
