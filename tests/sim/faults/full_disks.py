@@ -53,6 +53,12 @@ class DiskSpace(NoProcess):
         return self.free_bytes, DISK_BYTES
 
 
+def free_disks(cluster: Cluster) -> None:
+    """Give every machine all of its space."""
+    for machine in cluster.machines.values():
+        machine.space.free_bytes = DISK_BYTES
+
+
 class FullDisks:
     """Fills and frees the disks during a run."""
 
@@ -73,7 +79,7 @@ class FullDisks:
 
     def _change(self, _: object) -> None:
         if not self._stopped:
-            self._fill(self._random.choice((0.0, 0.0, 0.4, 0.8)))
+            self._fill(0.0 if self._cluster.has_free_disks else self._random.choice((0.0, 0.0, 0.4, 0.8)))
             self.start()
 
     def _fill(self, share: float) -> None:
