@@ -7,7 +7,6 @@ fingerprints of the last layer move to their other buckets. If that makes no roo
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
 from typing import ClassVar, NamedTuple
 
 import msgspec
@@ -105,42 +104,24 @@ class CuckooFilter(Composite[Header]):
         return header.expansion > 1 or header.expansion * self.layer_bytes(header.layers[-1]) > SMALL_LAYER_BYTES
 
     def growth_bytes(self, items: list[bytes], *, is_exact: bool) -> int:
-        """About what some more items may allocate in new layers. Unless `is_exact`, other items may come first. While
-        the filter is at most half full, only repeated items are likely to need a layer."""
+        """About what some more items may allocate in new layers. Unless `is_exact`, other items may come first."""
         header = self.header
-        layers = self._layers_for_copies(items, is_exact=is_exact) if len(items) > header.bucket_size else 0
-        has_room = 2 * (header.count + len(items)) <= self.size_bytes
-        if not layers and has_room and (is_exact or not self.grows_steeply):
-            return 0
-        # The other items go to the layers that the copies have added, and each can allocate a block there.
-        return min(self._next_layers_bytes(max(1, layers)), len(items) * blocks.BLOCK_BYTES)
+        if self.grows_steeply:
+            layers = -(-len(items) // header.bucket_size)  # each layer has at least one bucket for the next items
+        else:
+            layers = self._layers_for_copies(items) if len(items) > header.bucket_size else 0
+            if not layers and 2 * (header.count + len(items)) <= self.size_bytes:
+                return 0  # a layer is unlikely, and would be small
+        layers_bytes = self._next_layers_bytes(max(1, layers))
+        if is_exact and layers_bytes:
+            return _Trial(self).new_bytes(items)
+        # The items may all go to the new layers, and each can allocate a block there.
+        return min(layers_bytes, len(items) * blocks.BLOCK_BYTES)
 
-    def _layers_for_copies(self, items: list[bytes], *, is_exact: bool) -> int:
+    def _layers_for_copies(self, items: list[bytes]) -> int:
         """The most layers that the copies of one item can add. Each layer has at least one bucket for them."""
-        bucket_size = self.header.bucket_size
-        repeated = {item: copies for item, copies in Counter(items).items() if copies > bucket_size}
-        excess = self._copies_without_slots(items, repeated) if is_exact and repeated else repeated.values()
-        return -(-max([0, *excess]) // bucket_size)
-
-    def _copies_without_slots(self, items: list[bytes], repeated: dict[bytes, int]) -> Iterator[int]:
-        """For each repeated item, its copies less the free slots of its buckets that no earlier item may take."""
-        arrivals = Counter(dict.fromkeys([bucket for item in repeated for bucket in self._buckets_of(item)], 0))
-        last_places = {item: place for place, item in enumerate(items) if item in repeated}
-        for place, item in enumerate(items[: max(last_places.values()) + 1]):
-            buckets = self._buckets_of(item)
-            arrivals.update([bucket for bucket in buckets if bucket in arrivals])
-            if last_places.get(item) == place:
-                copies = repeated[item]
-                yield copies - sum([max(0, self._free_slots(*each) - (arrivals[each] - copies)) for each in buckets])
-
-    def _buckets_of(self, item: bytes) -> set[tuple[Layer, int]]:
-        """The layer and number of each of an item's buckets."""
-        hashes = probe_of(item).hashes
-        return {(layer, number % layer.bucket_count) for layer in self.header.layers for number in hashes}
-
-    def _free_slots(self, layer: Layer, number: int) -> int:
-        """The number of free slots in a bucket. A planned filter has no blocks to read."""
-        return self._bucket(layer, number)[1].count(0) if self.header.count else self.header.bucket_size
+        copies, bucket_size = max(Counter(items).values()), self.header.bucket_size
+        return -(-copies // bucket_size) if copies > bucket_size else 0
 
     def _next_layers_bytes(self, count: int) -> int:
         """The size of the next `count` layers, as far as the filter can grow."""
@@ -250,3 +231,48 @@ class CuckooFilter(Composite[Header]):
             if not (is_empty or is_thorough):
                 break
         header.deletions = 0
+
+
+class _Trial(CuckooFilter):
+    """Tries insertions on a filter without changing it."""
+
+    __slots__ = ("_changed", "_stored_end")
+
+    def __init__(self, original: CuckooFilter) -> None:
+        super().__init__(msgspec.structs.replace(original.header), original.sequences)
+        self._changed: dict[int, bytearray] = {}
+        """The slots of each bucket that the insertions have changed, by its address."""
+        self._stored_end = self._end_address() if self.header.count else 0
+        """The buckets from this address on are empty unless changed. A planned filter has no blocks to read."""
+
+    def new_bytes(self, items: list[bytes]) -> int:
+        """Add some items, and return what they allocate in new layers."""
+        first_new, old_bytes = self._end_address(), self.size_bytes
+        for item in items:
+            if (insertion := self.maybe_insertion(probe := probe_of(item))) is None:
+                continue
+            slots = insertion.slots
+            if insertion.new_buckets:
+                self.header.layers += (layer := Layer(insertion.new_buckets, self._end_address()),)
+                slots = {self._bucket(layer, probe.hashes[0])[0]: probe.fingerprint}
+            for address, fingerprint in slots.items():
+                self._write(address, fingerprint)
+        new_blocks = {address // blocks.BLOCK_BYTES for address in self._changed if address >= first_new}
+        return min(self.size_bytes - old_bytes, len(new_blocks) * blocks.BLOCK_BYTES)
+
+    def _end_address(self) -> int:
+        last = self.header.layers[-1]
+        return last.address + self.layer_bytes(last)
+
+    def _write(self, address: int, fingerprint: int) -> None:
+        layer = next(each for each in reversed(self.header.layers) if each.address <= address)
+        number, offset = divmod(address - layer.address, self.header.bucket_size)
+        bucket_address, slots = self._bucket(layer, number)
+        self._changed.setdefault(bucket_address, bytearray(slots))[offset] = fingerprint
+
+    def _bucket(self, layer: Layer, number: int) -> tuple[int, bytes]:
+        size = self.header.bucket_size
+        address = layer.address + number % layer.bucket_count * size
+        if address in self._changed:
+            return address, bytes(self._changed[address])
+        return super()._bucket(layer, number) if address < self._stored_end else (address, bytes(size))

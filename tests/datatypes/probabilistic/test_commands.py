@@ -299,6 +299,36 @@ def test_repeated_items_that_share_a_bucket_do_not_let_other_items_fill_a_layer_
     assert world.node.shards[0].shard.keyspace.memory_bytes() < 1 << 20
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "options", ["131072 BUCKETSIZE 1 MAXITERATIONS 1", "131072 MAXITERATIONS 1", "64 MAXITERATIONS 1"]
+)
+def test_a_cuckoo_filter_that_grows_while_it_is_mostly_empty_is_checked_against_the_memory(options):
+    world = World(memory_capacity=64 << 20)
+    client = world.connect()
+    client.pipeline(f"CF.RESERVE k {options} EXPANSION 2048", "CF.ADD k first")
+    reply = client("CF.INSERT", "k", "ITEMS", *[f"u{number}" for number in range(65_000)])
+    assert "OOM" in repr(reply)
+    assert world.node.shards[0].shard.keyspace.memory_bytes() < 1 << 20
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_the_estimate_of_a_cuckoo_insertion_is_positive_exactly_if_it_adds_a_layer(seed):
+    random, world = Random(seed), World()
+    client = world.connect()
+    client(f"CF.RESERVE k 32 BUCKETSIZE {random.randint(1, 3)} MAXITERATIONS {random.choice((1, 20))} EXPANSION 2")
+    outcomes = set()
+    for _ in range(30):
+        items = [b"%d" % random.randrange(300) for _ in range(random.randint(1, 8))]
+        value = world.node.shards[0].shard.keyspace.database(0).peek(b"k")
+        layers, estimate = len(value.header.layers), value.growth_bytes(items, is_exact=True)
+        client("CF.INSERT", "k", "ITEMS", *items)
+        has_grown = len(world.node.shards[0].shard.keyspace.database(0).peek(b"k").header.layers) > layers
+        assert bool(estimate) == has_grown
+        outcomes.add(has_grown)
+    assert outcomes == {False, True}
+
+
 def test_a_script_is_charged_for_a_filter_that_it_has_renamed():
     world = World(memory_capacity=64 << 20)
     insert = "redis.call('CF.INSERT', 'k', 'CAPACITY', 2097152, 'ITEMS', 1)"
