@@ -79,7 +79,7 @@ class FullDisks:
 
     def _change(self, _: object) -> None:
         if not self._stopped:
-            self._fill(0.0 if self._cluster.has_free_disks else self._random.choice((0.0, 0.0, 0.4, 0.8)))
+            self._fill(0.0 if self._cluster.is_calm else self._random.choice((0.0, 0.0, 0.4, 0.8)))
             self.start()
 
     def _fill(self, share: float) -> None:

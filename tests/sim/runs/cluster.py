@@ -143,8 +143,6 @@ class Cluster:
         """The replica whose incoming entries are currently dropped (`sim.faults.lagging`)."""
         self.is_calm = False
         """Whether no fault may begin, because a sick node is being watched (`sim.faults.sick_nodes`)."""
-        self.has_free_disks = False
-        """Whether no disk may fill up, because a check expects writes to continue."""
         self.clock_jumps: list[ClockJump] = []
         self.machines: dict[int, Machine] = {}
         self.gateways: dict[int, Machine] = {}

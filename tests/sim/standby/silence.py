@@ -55,12 +55,11 @@ class Silences:
         for region in regions:
             region.cluster.is_calm = True
             region.run.chaos.heal()
-            region.cluster.has_free_disks = True
             free_disks(region.cluster)
         if (yield from self._maybe_stall_ns(source)) is not None:  # the earlier faults have no effect any more
             yield from self._silence(source, self._random.choice(large))
         for region in regions:
-            region.cluster.is_calm = region.cluster.has_free_disks = False
+            region.cluster.is_calm = False
         self._links.is_calm = source.run.chaos.stopped
 
     def _silence(self, source: Region, region: Region) -> Script:
