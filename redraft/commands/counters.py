@@ -37,7 +37,7 @@ def _add_run(context: Context, keys: list[bytes], increments: Iterable[int]) -> 
     """Do `_add` for each key in turn. Returns None, and changes nothing, if an addition would fail, or a key has a
     deadline or holds a `bytearray`."""
     db = context.db
-    if db.deadlines.size and db.deadlines.any_of(keys):
+    if db.deadlines.size and db.volatile_among(keys):
         return None
     peek = db.peek
     numbers: dict[bytes, int] = {}

@@ -185,7 +185,8 @@ def _deadline(context: Context, key: bytes) -> int:
         context.tally.misses += 1
         return _NO_KEY
     context.tally.hits += 1
-    return context.db.deadlines.get(key, _NO_DEADLINE)
+    deadline_ms = context.db.deadline(key)
+    return _NO_DEADLINE if deadline_ms is None else deadline_ms
 
 
 def _in_seconds(milliseconds: int) -> int:

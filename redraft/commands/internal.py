@@ -134,7 +134,7 @@ def _reap(
     hidden = context.keyspace.hidden() if context.level >= OWNER_EXPIRY else frozenset()
     if not (hidden or locked):
         return database.delete_expired(now_ms, limit) + remove_expired_fields(context, limit)
-    due = filterfalse(locked.__contains__, database.expiry_index.due(now_ms, first_key))
+    due = filterfalse(locked.__contains__, database.due(now_ms, first_key))
     keys = [key for key in islice(due, limit) if not hidden or key_slot(key) not in hidden]
     for key in keys:
         database.delete_if_expired(key, now_ms)

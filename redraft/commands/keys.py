@@ -351,9 +351,9 @@ def _visible(context: Context, keys: list[bytes]) -> list[bytes]:
 )  # fmt: skip
 def keys(context: Context, argv: list[bytes]) -> Any:
     prefix = glob.prefix(argv[1])
-    found = context.db.order.matching(prefix, _end_of(prefix), glob.matcher(argv[1]))
+    found = context.db.keys_matching(prefix, _end_of(prefix), glob.matcher(argv[1]))
     if context.db.has_expired(context.now_ms):
-        found = [key for key in found if context.exists(key)]
+        found = context.db.existing(found, context.now_ms)
     return _visible(context, found)
 
 
@@ -378,10 +378,8 @@ def scan(context: Context, argv: list[bytes]) -> Any:
         following = cursors.add(keys[-1]) if has_more else 0
         return [b"%d" % following, _existing(context, list(filter(matches, keys)), wanted_type)]
     scan_at = cursor if cursor < POSITIONS else 0  # any other cursor begins a new scan
-    if (
-        prefix
-        and (near := context.db.order.maybe_range(prefix, _end_of(prefix), max(count, SCAN_BUDGET_KEYS))) is not None
-    ):
+    budget = max(count, SCAN_BUDGET_KEYS)
+    if prefix and (near := context.db.maybe_keys_in_range(prefix, _end_of(prefix), budget)) is not None:
         found = _existing(context, list(filter(matches, near)), wanted_type)
         return [b"0", [key for key in found if scan_position(key) >= scan_at] if scan_at > FIRST_POSITION else found]
     found = []

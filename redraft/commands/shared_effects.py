@@ -28,7 +28,7 @@ def record_string(context: Context, argv: list[bytes], reply: Reply) -> None:
     db, key = context.db, argv[1]
     if not isinstance(value := db.stored(key), bytes):
         context.add_effect(b"DEL", key)
-    elif (deadline_ms := db.deadlines.get(key)) is None:
+    elif (deadline_ms := db.deadline(key)) is None:
         context.add_effect(b"SET", key, value)
     else:
         context.add_effect(b"SET", key, value, b"PXAT", b"%d" % deadline_ms)
@@ -36,7 +36,7 @@ def record_string(context: Context, argv: list[bytes], reply: Reply) -> None:
 
 def record_deadline(context: Context, argv: list[bytes], reply: Reply) -> None:
     """Record the deadline of the first key as PEXPIREAT or PERSIST, or as a DEL if the key is gone."""
-    if (deadline_ms := context.db.deadlines.get(key := argv[1])) is None:
+    if (deadline_ms := context.db.deadline(key := argv[1])) is None:
         context.add_effect(b"PERSIST" if key in context.db else b"DEL", key)
     else:
         context.add_effect(b"PEXPIREAT", key, b"%d" % deadline_ms)

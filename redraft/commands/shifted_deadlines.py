@@ -42,11 +42,13 @@ class _ShiftedDeadlines:
         self._keyspace = keyspace = context.keyspace
         self._context, self._slots = context, slots
         self._numbers = {database: number for number, database in keyspace.databases.items()}
-        self._deadlines = {each: [*map(dict.copy, filter(None, each.deadlines.segments))] for each in keyspace.parts()}
+        copies = {each: each.maybe_copy_deadlines() for each in keyspace.parts()}
+        self._deadlines = {database: copy for database, copy in copies.items() if copy is not None}
         self._hashes = {each: {*each.field_deadlines.firsts} for each in self._numbers if each.field_deadlines.size}
         """Those that have yet to be encoded."""
         self._calls: dict[int, list[Call]] = {}
-        self._size_bytes, self._is_complete = 0, True
+        self._size_bytes = 0
+        self._is_complete = len(self._deadlines) == len(copies)
 
     def on_write(self, database: Database, key: bytes, notify: bool) -> None:
         if key in self._hashes.get(database, ()):

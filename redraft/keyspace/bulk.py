@@ -200,7 +200,7 @@ def gather(database: Database, span: Span) -> SpanResult:
 def _maybe_strings(database: Database, keys: list[bytes], max_bytes: int) -> list[bytes] | None:
     """The values of existing keys if all are strings of at most `max_bytes` without a TTL, otherwise None."""
     values = database.stored_all(keys)
-    is_plain = {*map(type, values)} == {bytes} and not database.deadlines.any_of(keys)
+    is_plain = {*map(type, values)} == {bytes} and not database.volatile_among(keys)
     strings = cast(list[bytes], values)
     return strings if is_plain and max(map(len, strings)) <= max_bytes else None
 

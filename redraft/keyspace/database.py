@@ -16,6 +16,9 @@ Flushing is copy-on-write. While log index N is being flushed, every mutating me
 key's state as of N. A value may therefore be modified in place only between `mutable` or `begin_change` and the end of
 the command handler.
 
+Other packages reach keys and deadlines only through the methods of `Database`, and never through its dicts and indexes.
+The exceptions are `deadlines.size` and `expiry_index.floor_ms`, by which hot paths skip a call.
+
 Batch operations and maintenance are in `keyspace.loading`, `keyspace.slot_transfer` and `keyspace.database_memory`.
 
 Invariants (`check`): `order` has exactly the keys of the segments; `deadlines` has only live keys; `expiry_index`
@@ -25,10 +28,11 @@ mirrors `deadlines`; every changed key is in `dirty`, or in `dirty_strings` with
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from operator import getitem
 from random import Random
 from typing import Protocol
@@ -40,7 +44,7 @@ from redraft.keyspace.cache.value_cache import ValueCache
 from redraft.keyspace.cold.marker import ChangeSet, Cold, Stored, ttl_summary, type_name_of
 from redraft.keyspace.cold.store import ColdStore
 from redraft.keyspace.deadlines import Deadlines
-from redraft.keyspace.expiry_index import NEVER_MS
+from redraft.keyspace.expiry_index import NEVER_MS, START, Position
 from redraft.keyspace.field_deadlines import FieldDeadlines
 from redraft.keyspace.footprint import Footprint
 from redraft.keyspace.key_order import KeyOrder
@@ -68,6 +72,7 @@ from redraft.values.value import AnyValue
 ALL_SLOTS = (1 << SLOT_COUNT) - 1
 MAX_PACKABLE = 256
 """With more new collections than this, they are packed before the next command."""
+FEW_RUNS = 2
 _NOT_LIVE = frozenset({Packed, Cold})
 _MAY_HAVE_FIELD_TTLS = _NOT_LIVE | {ExpiringHash, TrackedExpiringHash, PagedExpiringHash}
 
@@ -139,8 +144,8 @@ class Database:
         self.lazy_free = LazyFreeQueue() if lazy_free is None else lazy_free
         """Frees large deleted values incrementally."""
         self.segments: list[dict[bytes, Stored]] = [UNUSED] * SEGMENTS
-        """Values by key, partitioned by `segment_of`. Read-only outside this package. Allocated with the first key,
-        since many databases stay empty."""
+        """Values by key, partitioned by `segment_of`. Allocated with the first key, since many databases stay
+        empty."""
         self.size = 0
         """The number of keys."""
         self.slot_counts: SlotCounts | None = None
@@ -295,11 +300,37 @@ class Database:
 
     def deadline(self, key: bytes) -> int | None:
         """The key's deadline in Unix ms, or None."""
-        return self.deadlines.get(key)
+        deadlines = self.deadlines
+        return deadlines.segments[hash(key) % DEADLINE_SEGMENTS].get(key) if deadlines.size else None
+
+    def volatile_among(self, keys: list[bytes]) -> list[bytes]:
+        """Those of `keys` that have a deadline."""
+        return self.deadlines.among(keys)
+
+    # Listing and sampling keys, including expired ones.
+
+    def all_keys(self) -> Iterator[bytes]:
+        """Iterate over the keys in any order. Any change invalidates the iterator."""
+        return chain.from_iterable(self.segments)
 
     def keys_from(self, start: bytes, *, after: bool = False) -> Iterator[bytes]:
         """Iterate over keys in sorted order from `start` (exclusive if `after`), including expired ones."""
         return self.order.keys_from(start, after=after)
+
+    def keys_matching(self, start: bytes, end: bytes | None, matches: Callable[[bytes], object]) -> list[bytes]:
+        """The sorted matching keys in [`start`, `end`). An `end` of None is unbounded."""
+        return self.order.matching(start, end, matches)
+
+    def maybe_keys_in_range(self, start: bytes, end: bytes | None, limit: int) -> list[bytes] | None:
+        """The sorted keys in [`start`, `end`), or None if finding them could take more than `limit` steps."""
+        return self.order.maybe_range(start, end, limit)
+
+    def prepare_order(self, keys: int) -> bool:
+        """Sort about `keys` new keys if so many are unsorted that `keys_from` would be slow. Returns whether it did."""
+        if len(self.order.runs) <= FEW_RUNS:
+            return False
+        self.order.index_pending(keys)
+        return True
 
     def keys_by_position(self, position: int, count: int) -> tuple[list[bytes], int]:
         """Return about `count` keys from a scan position, including expired ones, and the next cursor."""
@@ -314,6 +345,16 @@ class Database:
         """Iterate over a range of scan positions (see `ScanIndex.keys_between`), including expired keys."""
         self.order.close_run()
         return self.positions.keys_between(first, end)
+
+    def first_keys_between(self, first: int, end: int, limit: int) -> list[bytes]:
+        """The first `limit` keys in a range of scan positions, ordered by position and name."""
+        found: list[tuple[int, bytes]] = []
+        for positions, keys in self.keys_between(first, end):
+            count = bisect_right(positions, positions[min(len(positions), limit - len(found)) - 1])
+            found += zip(positions[:count], keys[:count], strict=True)
+            if len(found) >= limit:
+                break
+        return [key for _, key in sorted(found)[:limit]]
 
     def count_slots(self, keys: int) -> bool:
         """Precompute `count_by_slot` for about `keys` more keys. Returns whether work remains."""
@@ -333,6 +374,19 @@ class Database:
     def random_key(self, random: Random) -> bytes | None:
         """A uniformly random key, which may be expired, or None if the database is empty."""
         return self.order.random(random) if self.size else None
+
+    def prepare_repeatable_draws(self) -> None:
+        """Make `random_key` independent of the order of earlier changes, which a rollback does not restore."""
+        self.order.close_run()
+        self.order.index_pending(sum(map(len, self.order.runs)))
+
+    def sample(self, random: Random, count: int) -> list[bytes]:
+        """Draw about `count` keys almost uniformly, with replacement; none if the database is empty."""
+        return self.order.draw(random, count)
+
+    def sample_volatile(self, random: Random, count: int) -> list[bytes]:
+        """Like `sample`, among the keys that have a deadline."""
+        return self.expiry_index.sample(random, count)
 
     # Writing. Each method first saves the old state if a running flush needs it.
 
@@ -557,6 +611,27 @@ class Database:
         """Whether any key or hash field has expired."""
         return self.has_expired(now_ms) or (self.field_deadlines.size > 0 and self.field_deadlines.has_expired(now_ms))
 
+    def first_deadline_ms(self) -> int:
+        """A lower bound of the keys' deadlines, or `NEVER_MS`."""
+        return self.expiry_index.first_ms()
+
+    def mean_deadline_ms(self) -> int:
+        """An estimate of the mean deadline; 0 if no key has one."""
+        return self.expiry_index.mean_ms()
+
+    def due(self, now_ms: int, start: Position = START) -> Iterator[bytes]:
+        """Iterate in (deadline, key) order, from `start`, over the keys whose deadline is at or before `now_ms`. Any
+        change invalidates the iterator."""
+        return self.expiry_index.due(now_ms, start)
+
+    def by_deadline(self, start: Position = START) -> Iterator[Position]:
+        """Like `due` for all deadlines, with each key's deadline."""
+        return self.deadlines.in_order(start)
+
+    def maybe_copy_deadlines(self) -> list[dict[bytes, int]] | None:
+        """A copy of all deadlines, in parts; None unless all are in memory."""
+        return [*map(dict.copy, filter(None, self.deadlines.segments))]
+
     def count_expired(self, now_ms: int) -> int:
         """The number of expired keys."""
         return self.expiry_index.count_due(now_ms)
@@ -606,6 +681,10 @@ class Database:
         """Mark every key dirty, to replace an image that is corrupt. O(1)."""
         self.dirty, self.dirty_strings = set(), {}
         self.dirty_slots = ALL_SLOTS if self.size else 0
+
+    def drop_values(self) -> None:
+        """Free the values of a scratch database at once. It is unusable afterwards."""
+        self.segments.clear()
 
     def abandon(self) -> None:
         """Queue the database's contents for lazy freeing.

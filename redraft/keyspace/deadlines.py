@@ -13,7 +13,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from itertools import chain
 from typing import Any, overload
 
-from redraft.keyspace.expiry_index import NEVER_MS, ExpiryIndex
+from redraft.keyspace.expiry_index import NEVER_MS, ExpiryIndex, Position
 from redraft.keyspace.segments import (
     DEADLINE_SEGMENTS,
     HASH_SHIFT,
@@ -84,9 +84,10 @@ class Deadlines(Mapping[bytes, int]):
         segments = self.segments
         return [key for key in keys if key in segments[hash(key) % DEADLINE_SEGMENTS]] if self.size else []
 
-    def any_of(self, keys: Iterable[bytes]) -> bool:
-        """Whether any of `keys` has a deadline."""
-        return bool(self.among(keys))
+    def in_order(self, start: Position) -> Iterator[Position]:
+        """Iterate over (deadline, key) from `start`. Any change invalidates the iterator."""
+        segments = self.segments
+        return ((segments[hash(key) % DEADLINE_SEGMENTS][key], key) for key in self.index.due(NEVER_MS - 1, start))
 
     def set(self, key: bytes, deadline_ms: int, is_stored_key: bool) -> None:
         """Set an existing key's deadline. `is_stored_key` saves a lookup if the value is stored under this object."""

@@ -5,7 +5,6 @@ These functions write to a database's segments directly, and keep the invariants
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections import Counter, deque
 from collections.abc import Iterable
 from operator import contains, setitem
@@ -55,13 +54,7 @@ def _dirty_between(database: Database, first_slot: int, last_slot: int) -> None:
 
 def delete_first(database: Database, first: int, end: int, limit: int) -> int:
     """Delete the first `limit` keys in a position range, ordered by position and name. Returns the count."""
-    found: list[tuple[int, bytes]] = []
-    for positions, keys in database.keys_between(first, end):
-        count = bisect_right(positions, positions[min(len(positions), limit - len(found)) - 1])
-        found += zip(positions[:count], keys[:count], strict=True)
-        if len(found) >= limit:
-            break
-    keys = [key for _, key in sorted(found)[:limit]]
+    keys = database.first_keys_between(first, end, limit)
     if database.flushing is not None or database.on_change is not None:
         others = keys
     else:

@@ -145,7 +145,7 @@ class DatabaseUsage:
 
     def draw(self, random: Random, count: int) -> list[bytes]:
         """Sample `count` existing keys, including expired ones; none if the database is empty."""
-        return self.database.order.draw(random, count)
+        return self.database.sample(random, count)
 
     def sweep(self) -> None:
         """Drop one segment's marks of missing keys, if there are too many. Takes about 3 ms per million keys."""

@@ -121,7 +121,7 @@ class EventEmitter:
         place = number, key
         if place not in call.touched:
             if key in database:
-                if database.deadlines and database.deadlines.get(key, self._now_ms + 1) <= self._now_ms:
+                if (deadline_ms := database.deadline(key)) is not None and deadline_ms <= self._now_ms:
                     call.events.append(Event("x", b"expired", number, key))
                     return
                 if database.field_deadlines.size and not database.exists(key, self._now_ms):

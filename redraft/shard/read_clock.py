@@ -85,9 +85,8 @@ class ReadClock:
         db = context.keyspace.databases.get(database)
         if db is None:
             return False
-        deadlines = db.deadlines
         fields = db.field_deadlines
-        if not (deadlines.size or fields.size):
+        if not (db.deadlines.size or fields.size):
             return False
         after_ms = 0 if self.may_be_locked else context.now_ms
         if not db.expires_between(after_ms, context.clock_ms):
@@ -96,7 +95,7 @@ class ReadClock:
             return True
         for argv in argvs:
             for _, key in footprint(command, argv, database).scopes if command.has_keys else ():
-                if key is None or after_ms < deadlines.get(key, 0) <= context.clock_ms:
+                if key is None or after_ms < (db.deadline(key) or 0) <= context.clock_ms:
                     return True
                 if fields.size and fields.expires_between(key, after_ms, context.clock_ms):
                     return True

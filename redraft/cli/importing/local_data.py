@@ -54,8 +54,7 @@ class LocalData:
 
     def __iter__(self) -> Iterator[DatabaseKey]:
         for number, database in list(self._keyspace.databases.items()):
-            for segment in database.segments:
-                yield from ((number, key) for key in segment)
+            yield from ((number, key) for key in database.all_keys())
 
     def _select(self, database: int) -> None:
         if database >= self._databases:

@@ -86,7 +86,7 @@ def replica_keys(node: Node) -> list[ReplicaKeys]:
         shard, keyspace, databases = shard_ctx.shard, shard_ctx.shard.keyspace, {}
         for number, database in keyspace.visible_databases().items():
             volatile = len(database.deadlines)
-            mean_ttl_ms = max(0, database.expiry_index.mean_ms() - shard_ctx.clocks.now_ms()) if volatile else 0
+            mean_ttl_ms = max(0, database.mean_deadline_ms() - shard_ctx.clocks.now_ms()) if volatile else 0
             databases[number] = keyspace.count_visible(database, is_exact=False), volatile, mean_ttl_ms
         hashes = {number: database.field_deadlines.size for number, database in keyspace.visible_databases().items()}
         expired = keyspace.statistics()["expired"]

@@ -20,7 +20,6 @@ from redraft.keyspace.cache.staging import cold_among
 from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.cold.store import ColdKey
 from redraft.keyspace.database import Database
-from redraft.keyspace.expiry_index import NEVER_MS
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.scan_index import CRC_BITS, POSITIONS, scan_position
 from redraft.sharding.migration.paged_copies import NamedKey, PagedCopies
@@ -152,9 +151,10 @@ def _records(
     database = _database(keyspace, number)
     past_ms = max(1, now_ms - BACKDATE_MS)
     stored: object = database.stored(key)
-    is_expired = database.deadlines.get(key, NEVER_MS) <= now_ms
+    deadline_ms = database.deadline(key)
+    is_expired = deadline_ms is not None and deadline_ms <= now_ms
     if isinstance(stored, Paged) and not is_expired and paged.can_patch(named, stored):
-        patches = paged.patches(named, stored, database.deadline(key), (now_ms, past_ms), (CHUNK_KEYS, CHUNK_BYTES))
+        patches = paged.patches(named, stored, deadline_ms, (now_ms, past_ms), (CHUNK_KEYS, CHUNK_BYTES))
         yield from ((number + PATCH_SUFFIX, key, patch) for patch in patches)
         return
     paged.forget(named)

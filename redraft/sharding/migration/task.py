@@ -650,7 +650,7 @@ class MigrationTask:
         """Yield keys that are expired, or have expired fields, at the seal; the destination may consider them live."""
         now_ms = self._expiry_ms()
         for number, database in self._keyspace.databases.items():
-            for key in (*database.expiry_index.due(now_ms), *database.field_deadlines.firsts.index.due(now_ms)):
+            for key in (*database.due(now_ms), *database.field_deadlines.firsts.index.due(now_ms)):
                 if key_slot(key) in self._slots:
                     yield b"%d" % number, key
 

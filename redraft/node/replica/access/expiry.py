@@ -121,7 +121,7 @@ class ActiveExpiry:
         removes_keys = self._node.settings.active_expire and self._shard.executor.fence is None
         for part in keyspace.parts() if removes_keys else [keyspace.idempotency_records]:
             if part.deadlines.size or part.field_deadlines.size:
-                first_ms = min(first_ms, part.expiry_index.first_ms(), part.field_deadlines.first_ms())
+                first_ms = min(first_ms, part.first_deadline_ms(), part.field_deadlines.first_ms())
         return first_ms
 
     def check(self) -> None:
@@ -172,7 +172,7 @@ class ActiveExpiry:
 
     def _has_unlocked_due(self, number: int, clock_ms: int) -> bool:
         database = self._shard.keyspace.database(number)
-        due = chain(database.expiry_index.due(clock_ms), database.field_deadlines.firsts.index.due(clock_ms))
+        due = chain(database.due(clock_ms), database.field_deadlines.firsts.index.due(clock_ms))
         return not all(self._locks.is_locked((number, key)) for key in due)
 
     def _maybe_cursor(self, number: int) -> ExpiryCursor | None:

@@ -7,10 +7,10 @@ once the hidden slots change.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from itertools import islice
 
 from redraft.keyspace.database import Database
-from redraft.keyspace.deadlines import Deadlines
 from redraft.keyspace.expiry_index import Position
 from redraft.slots import key_slot
 
@@ -26,14 +26,16 @@ class ExpiryCursor:
 
     def advance(self, applied_ms: int, limit: int) -> None:
         """Pass up to `limit` hidden keys. Later entries set only deadlines after `applied_ms`, the replicated time."""
-        self.first_key = self._after_hidden(self.database.deadlines, self.first_key, applied_ms, limit)
-        self.first_hash = self._after_hidden(self.database.field_deadlines.firsts, self.first_hash, applied_ms, limit)
+        keys = self.database.by_deadline(self.first_key)
+        self.first_key = self._after_hidden(keys, self.first_key, applied_ms, limit)
+        hashes = self.database.field_deadlines.firsts.in_order(self.first_hash)
+        self.first_hash = self._after_hidden(hashes, self.first_hash, applied_ms, limit)
 
-    def _after_hidden(self, deadlines: Deadlines, position: Position, applied_ms: int, limit: int) -> Position:
-        for key in islice(deadlines.index.due(applied_ms, position), limit):
-            if key_slot(key) not in self.hidden:
+    def _after_hidden(self, following: Iterator[Position], position: Position, applied_ms: int, limit: int) -> Position:
+        for deadline_ms, key in islice(following, limit):
+            if deadline_ms > applied_ms or key_slot(key) not in self.hidden:
                 break
-            position = deadlines.get(key, 0), key + b"\0"
+            position = deadline_ms, key + b"\0"
         return position
 
     def has_due(self, now_ms: int) -> bool:
@@ -42,9 +44,9 @@ class ExpiryCursor:
 
     def next_due(self, now_ms: int) -> list[bytes]:
         """The first such key and the first such hash, if there are any."""
-        keys = self.database.expiry_index
-        hashes = self.database.field_deadlines.firsts.index
-        return [*islice(keys.due(now_ms, self.first_key), 1), *islice(hashes.due(now_ms, self.first_hash), 1)]
+        keys = self.database.due(now_ms, self.first_key)
+        hashes = self.database.field_deadlines.firsts.index.due(now_ms, self.first_hash)
+        return [*islice(keys, 1), *islice(hashes, 1)]
 
     def arguments(self) -> list[bytes]:
         """The positions as REDRAFT REAP-FROM takes them."""

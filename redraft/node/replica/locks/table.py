@@ -262,8 +262,10 @@ class LockTable:
         for number, database in self._shard.keyspace.databases.items():
             if database.needs_expiry(by_ms):
                 keys = [key for owner, key in names if owner == number]
-                for times in (database.deadlines, database.field_deadlines.firsts):
-                    found.update([(number, key) for key in times.among(keys) if times.get(key, NEVER_MS) <= by_ms])
+                timed = [(key, database.deadline(key) or 0) for key in database.volatile_among(keys)]
+                firsts = database.field_deadlines.firsts
+                timed += [(key, firsts[key]) for key in firsts.among(keys)]
+                found.update([(number, key) for key, deadline_ms in timed if deadline_ms <= by_ms])
         return found
 
     # Changes.

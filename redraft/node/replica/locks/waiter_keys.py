@@ -173,7 +173,7 @@ class WaiterKeys:
         has expired, or read what XGROUP SETID has left, unless it has placeholders (`Context.may_retry`)."""
         waiters = self._shard.keyspace.waiters
         database = self._shard.keyspace.databases.get(db_key[0])
-        if database is None or database.deadlines.any_of([db_key[1]]):
+        if database is None or database.deadline(db_key[1]) is not None:
             return False
         lanes = () if db_key in waiters.placeholder_counts else waiters.by_key[db_key]
         return all(lane.group is None or self._maybe_unread(db_key, lane, 1) == 0 for lane in lanes)

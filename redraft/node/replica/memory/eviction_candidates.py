@@ -115,7 +115,7 @@ class EvictionCandidates:
 
     def _by_deadline(self) -> Iterator[tuple[DbKey, int]]:
         def deadlines(number: int, database: Database) -> Iterator[tuple[DbKey, int]]:
-            return (((number, key), deadline) for deadline, key in database.expiry_index)
+            return (((number, key), deadline) for deadline, key in database.by_deadline())
 
         databases = self._shard.keyspace.databases
         yield from merge(
@@ -168,7 +168,7 @@ class EvictionCandidates:
         random = self._node.random
         uses = self._accesses.uses
         if self.is_volatile:
-            return database.expiry_index.sample(random, count)
+            return database.sample_volatile(random, count)
         assert uses is not None
         keys = uses.of(database).draw(random, count)
         if not keys and (key := database.random_key(random)) is not None:

@@ -108,9 +108,7 @@ def cluster_scan(calls: ShardCalls, command: Command, argv: list[bytes], databas
 @internal_read("REDRAFT DRAW", 2, summary="Get a random key that depends only on the data and seed, and the key count")
 def draw(context: Context, argv: list[bytes]) -> Reply:
     # A rollback rearranges the index's unmerged runs, so the next probe would draw a different key.
-    order = context.db.order
-    order.close_run()
-    order.index_pending(sum(map(len, order.runs)))
+    context.db.prepare_repeatable_draws()
     return [randomkey(context, argv), dbsize(context, argv)]
 
 

@@ -81,7 +81,7 @@ class ScratchContext(Context):
     def close(self) -> None:
         """Drop the values now, since they may hold pages and a keyspace is freed only by the garbage collector."""
         for database in self.keyspace.databases.values():
-            database.segments.clear()
+            database.drop_values()
 
     def written_keys(self) -> list[DbKey]:
         """The keys that `run` changed or deleted."""

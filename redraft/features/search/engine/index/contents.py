@@ -219,11 +219,10 @@ class Index:
 
     def _scan(self) -> float:
         """Mark the next keys stale, unless they are indexed."""
-        order, prefix = self.database.order, self._unscanned[-1]
-        if len(order.runs) > 2:
-            order.index_pending(SORTED_KEYS)
+        prefix = self._unscanned[-1]
+        if self.database.prepare_order(SORTED_KEYS):
             return SORTED_KEYS / 2
-        following = order.keys_from(
+        following = self.database.keys_from(
             prefix if self._scanned_to is None else self._scanned_to, after=self._scanned_to is not None
         )
         keys = list(takewhile(lambda key: key.startswith(prefix), islice(following, SCANNED_KEYS)))
