@@ -80,6 +80,7 @@ A write's handler sees only the levels that have an entry format (`shard.entry`)
 | 36    | RESTORE accepts newer RDB versions; entry format 8         | rdb.payload                              |
 | 36    | Filters, sketches, time series and vector sets             | datatypes                                |
 | 36    | Commands and options of Redis 8.10, and CLUSTERSCAN        | commands.newer_options                   |
+| 36    | Images have a key index, so keys can spill (format 4)      | keyspace.spill                           |
 """
 
 FIRST = 1
@@ -146,6 +147,7 @@ SAMPLED_SPLITS = 36
 NEWER_RDB = 36
 MODULE_TYPES = 36
 REDIS_8_10 = 36
+KEY_INDEX = 36
 NEWEST = 36
 """The highest level this version supports."""
 

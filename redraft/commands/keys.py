@@ -410,8 +410,9 @@ def _existing(context: Context, keys: list[bytes], wanted_type: bytes | None) ->
     keys = _visible(context, keys)
     db, now_ms = context.db, context.now_ms
     if wanted_type is not None:
+        db.look_up(keys)
         return [key for key in keys if (name := db.type_name(key, now_ms)) and name.lower() == wanted_type]
-    return db.existing(keys, now_ms)
+    return db.unexpired(keys, now_ms)
 
 
 @command(

@@ -37,6 +37,7 @@ from redraft.keyspace.bulk import CONTINUATION_SUFFIX, IDEMPOTENCY_DB
 from redraft.keyspace.cache.value_cache import ValueCache
 from redraft.keyspace.database import Database
 from redraft.keyspace.expiry_index import NEVER_MS
+from redraft.keyspace.keyspace import IndexState
 from redraft.keyspace.ownership import ALL_SLOTS, Ownership, has_slots
 from redraft.keyspace.usage import decode_history
 from redraft.levels import BULK_MIGRATION, CHECKPOINTS, MOVES, OWNER_EXPIRY, SLOT_RECOVERY, TRANSACTIONS, USAGE_HISTORY
@@ -222,7 +223,8 @@ def import_bulk(context: Context, argv: list[bytes]) -> Reply:
     payload = context.keyspace.bulk_cache.take(argv[6], argv[7])
     # While the cache has room, whole slots are marked dirty and flushed after the migration. Otherwise the values must
     # be flushed as they arrive, and a dirty slot would be rewritten by every flush and could not be unloaded.
-    defers_flush = context.keyspace.cache.recency is None
+    # A key index would need the rows of all those keys in memory at once.
+    defers_flush = context.keyspace.cache.recency is None and context.keyspace.index_state is IndexState.NONE
     with _accounted(context, parse.positive(argv[2])), _as_unused(context.keyspace.cache):
         if payload.strings:
             database = _database(context, payload.database)
@@ -288,6 +290,8 @@ def _import_records(
     context: Context, numbers: list[bytes], keys: list[bytes], records: list[bytes], offset_ms: int
 ) -> None:
     now_ms = -NEVER_MS if context.level >= OWNER_EXPIRY else context.now_ms  # a copy does not expire
+    if numbers and numbers[0].isdigit() and (first := context.keyspace.databases.get(int(numbers[0]))):
+        first.look_up(keys)
     for number, key, record in zip(numbers, keys, records, strict=True):
         database = _database(context, number.removesuffix(CONTINUATION_SUFFIX).removesuffix(PATCH_SUFFIX))
         database.footprint.pages.stream_level = context.level

@@ -131,3 +131,4 @@ def register(data_type: DataType) -> None:
         value_class: Any = data_type.value_class
         catalog.LISTED_CLASSES.update((value_class, paged_class(value_class)))
         catalog.LISTED_TYPES.add(value_class.type_name)
+        catalog.LISTED_TAGS.add(value_class.tag)

@@ -26,3 +26,10 @@ def value_keys(command: Command, argv: list[bytes]) -> Sequence[bytes]:
     if (command.blind_argc or command.name == "delex") and uses(command, argv)[0][0] != "RW":
         return ()
     return key_names(footprint(command, argv, 0).reads)
+
+
+def named_keys(command: Command, argv: list[bytes]) -> Sequence[bytes]:
+    """The keys of the selected database that a call is known to look up; none for a malformed call."""
+    if command.kind is Kind.SESSION or not (command.has_keys and command.accepts(len(argv))):
+        return ()
+    return argv[1:2] if command.touches_first_key else key_names(footprint(command, argv, 0).scopes)

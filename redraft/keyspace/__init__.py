@@ -2,7 +2,7 @@
 
 The main classes are `Database` (one numbered database), `Keyspace` (all databases of a shard) and `Flush` (writes
 changes to the image). The package does not depend on commands, files or clocks. Disk writes go through
-`flush.RecordWriter`, which the storage package implements.
+`RecordWriter`, which the storage package implements.
 
 Design:
 

@@ -13,6 +13,8 @@ LISTED_CLASSES: set[type] = set()
 """The classes whose values a catalog lists, in all their forms."""
 LISTED_TYPES: set[bytes] = set()
 """Their type names, by which cold values are recognized."""
+LISTED_TAGS: set[int] = set()
+"""The tags of their records."""
 MIN_DROPPED_CHANGES = 1000
 
 

@@ -16,8 +16,9 @@ Flushing is copy-on-write. While log index N is being flushed, every mutating me
 key's state as of N. A value may therefore be modified in place only between `mutable` or `begin_change` and the end of
 the command handler.
 
-Other packages reach keys and deadlines only through the methods of `Database`, and never through its dicts and indexes.
-The exceptions are `deadlines.size` and `expiry_index.floor_ms`, by which hot paths skip a call.
+Once keys spill to disk, the object becomes a `SpilledDatabase` (`keyspace.spill`). So other packages reach keys and
+deadlines only through its methods, and never through its dicts and indexes. The exceptions are `deadlines.size` and
+`expiry_index.floor_ms`, by which hot paths skip a call.
 
 Batch operations and maintenance are in `keyspace.loading`, `keyspace.slot_transfer` and `keyspace.database_memory`.
 
@@ -35,7 +36,7 @@ from functools import partial
 from itertools import chain, islice
 from operator import getitem
 from random import Random
-from typing import Protocol
+from typing import Any, Protocol
 
 from msgspec.structs import astuple
 
@@ -61,6 +62,7 @@ from redraft.keyspace.segments import (
 )
 from redraft.keyspace.sizes import VALUE_BYTES
 from redraft.keyspace.slot_counts import SlotCounts
+from redraft.keyspace.stored_index import StoredIndex
 from redraft.slots import key_slot
 from redraft.values import codec
 from redraft.values.change_tracking import TrackedExpiringHash
@@ -129,7 +131,13 @@ class Database:
         "set_aside",
         "size",
         "slot_counts",
+        "spill",
+        "spilled",
+        "stored_index",
     )
+
+    spill: Any
+    """Set only in a `SpilledDatabase`."""
 
     def __init__(
         self,
@@ -148,6 +156,10 @@ class Database:
         empty."""
         self.size = 0
         """The number of keys."""
+        self.spilled = 0
+        """How many of them are not in memory."""
+        self.stored_index: StoredIndex | None = None
+        """None unless the image has a key index."""
         self.slot_counts: SlotCounts | None = None
         self.positions = ScanIndex(partial(_existing, self.segments), partial(_size, self.segments))
         self.order = KeyOrder(on_run=self.positions.add_all)
@@ -228,12 +240,27 @@ class Database:
         """The key's value in its current state, even if it has expired, or None."""
         return self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)
 
+    def resident(self, key: bytes) -> Stored | None:
+        """Like `stored`, but None for a spilled key."""
+        return self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)
+
+    def look_up(self, keys: Sequence[bytes]) -> None:
+        """Announce that these keys are about to be used, so that any spilled ones are read together."""
+
+    def unknown_among(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Those of `keys` that may be spilled, and were not looked up recently."""
+        return []
+
+    def keep_if_found(self, key: bytes) -> bool:
+        """Bring a spilled key back to memory if it was looked up recently. Returns whether it did."""
+        return False
+
     def stored_all(self, keys: list[bytes]) -> list[Stored]:
         """Batch version of `stored`. All keys must exist."""
         return list(map(getitem, self.segments_of(keys), keys))
 
-    def maybe_stored_all(self, keys: list[bytes]) -> list[Stored | None]:
-        """Batch version of `stored`."""
+    def resident_all(self, keys: list[bytes]) -> list[Stored | None]:
+        """Batch version of `resident`."""
         return list(map(dict.get, self.segments_of(keys), keys))
 
     def type_name(self, key: bytes, now_ms: int) -> bytes | None:
@@ -298,6 +325,10 @@ class Database:
         keys = _existing(self.segments, keys)
         return [key for key in keys if not self._is_expired(key, now_ms)] if self.has_expired(now_ms) else keys
 
+    def unexpired(self, keys: list[bytes], now_ms: int) -> list[bytes]:
+        """Like `existing`, for keys that were just listed."""
+        return self.existing(keys, now_ms)
+
     def deadline(self, key: bytes) -> int | None:
         """The key's deadline in Unix ms, or None."""
         deadlines = self.deadlines
@@ -347,14 +378,17 @@ class Database:
         return self.positions.keys_between(first, end)
 
     def first_keys_between(self, first: int, end: int, limit: int) -> list[bytes]:
-        """The first `limit` keys in a range of scan positions, ordered by position and name."""
+        """The first `limit` keys in a range of scan positions, ordered by position and name, for deleting them."""
         found: list[tuple[int, bytes]] = []
-        for positions, keys in self.keys_between(first, end):
+        for positions, keys in self._batches_to_delete(first, end):
             count = bisect_right(positions, positions[min(len(positions), limit - len(found)) - 1])
             found += zip(positions[:count], keys[:count], strict=True)
             if len(found) >= limit:
                 break
         return [key for _, key in sorted(found)[:limit]]
+
+    def _batches_to_delete(self, first: int, end: int) -> Iterator[tuple[list[int], list[bytes]]]:
+        return self.keys_between(first, end)
 
     def count_slots(self, keys: int) -> bool:
         """Precompute `count_by_slot` for about `keys` more keys. Returns whether work remains."""
@@ -411,6 +445,8 @@ class Database:
             footprint.key_bytes += len(key)
             if self.slot_counts is not None:
                 self.slot_counts.add(key, 1)
+            if self.stored_index is not None:
+                self.stored_index.changes.toggled.add(key)
         elif type(old) is bytes:
             footprint.held_bytes -= len(old)
         else:
@@ -488,6 +524,8 @@ class Database:
             self.size += len(new)
             if self.slot_counts is not None:
                 self.slot_counts.add_all(new, 1)
+            if self.stored_index is not None:
+                self.stored_index.changes.toggled.update(new)
             self.order.add_all(new)
         if self.deadlines.size:
             for key in self.deadlines.among(keys):
@@ -522,9 +560,11 @@ class Database:
             if self.field_deadlines.size:
                 self.field_deadlines.set(key, None)
         self.order.discard(key)
-        self.positions.discard(self.size)
+        self.positions.discard(self.size - self.spilled)
         if self.slot_counts is not None:
             self.slot_counts.add(key, -1)
+        if self.stored_index is not None:
+            self.stored_index.changes.toggled.add(key)
         if self.deadlines.size:
             self.deadlines.discard(key, keep_in_index)
         return value
@@ -669,7 +709,8 @@ class Database:
 
     def cold_bytes(self) -> int:
         """The part of `memory_bytes` that is not in memory, without paged values."""
-        return self.footprint.cold_bytes + VALUE_BYTES * self.footprint.cold_values
+        found = self.footprint.cold_bytes + VALUE_BYTES * self.footprint.cold_values
+        return found + self.footprint.spilled_bytes(self) if self.spilled else found
 
     def index_bytes(self) -> int:
         """The part of `memory_bytes` used by key indexes."""
@@ -681,6 +722,12 @@ class Database:
         """Mark every key dirty, to replace an image that is corrupt. O(1)."""
         self.dirty, self.dirty_strings = set(), {}
         self.dirty_slots = ALL_SLOTS if self.size else 0
+
+    def on_flushed(self) -> None:
+        """Record that the running flush is durable."""
+        self.in_flight = None
+        if self.stored_index is not None:
+            self.stored_index.frozen = []
 
     def drop_values(self) -> None:
         """Free the values of a scratch database at once. It is unusable afterwards."""
@@ -701,6 +748,7 @@ class Database:
         self.expiry_index = self.deadlines.index
         self.field_deadlines = FieldDeadlines(self.segments, self.expiry_index)
         self.dirty, self.dirty_strings, self.dirty_slots, self.slot_counts = set(), {}, 0, None
+        self.spilled, self.stored_index = 0, None
         self.in_flight = self.cache.changed[self] = None
         self.cache.request_trim()
 
@@ -722,10 +770,10 @@ class Database:
             return
         used = [(number, segment) for number, segment in enumerate(self.segments) if segment]
         held = [(key, value) for _, segment in used for key, value in segment.items()]
-        self.footprint.check(dict(held))
+        self.footprint.check(dict(held), self.spilled)
         live = {key for key, _ in held}
         assert all(segment_of(key) == number for number, segment in used for key in segment)
-        assert self.size == len(live)
+        assert self.size - self.spilled == len(live)
         self.deadlines.check()
         self.field_deadlines.check(dict(held))
         assert len(self.order) == len(live)
@@ -734,7 +782,9 @@ class Database:
         self.positions.check(live)
         if (counts := self.slot_counts) is not None:
             counted = [key for key in live if segment_of(key) < counts.counted_segments]
-            assert {**counts.by_slot} == {**Counter(map(key_slot, counted))}
+            assert all(counts.by_slot.values())
+            assert counts.by_slot >= Counter(map(key_slot, counted))
+            assert counts.by_slot.total() == len(counted) + self.spilled
         for _, value in held:
             if not isinstance(value, (bytes, bytearray, Cold)):
                 value.check()

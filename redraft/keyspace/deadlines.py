@@ -3,7 +3,7 @@
 Deadlines are stored apart from values, since most keys have none, and are partitioned too (`keyspace.segments`).
 They refer to the key objects that the values are stored under, and keys that get one deadline in succession share it.
 
-Invariant (`check`): `index` has exactly the keys that have a deadline.
+Invariant (`check`): `index` has exactly the keys in memory that have a deadline.
 """
 
 from __future__ import annotations
@@ -40,15 +40,21 @@ class LoadedDeadlines:
 
 
 class Deadlines(Mapping[bytes, int]):
-    """Deadlines by key. Only the database changes them. Hot paths test `size`, which is faster than `len`."""
+    """Deadlines by key. Only the database changes them. Hot paths test `size`, which is faster than `len`.
 
-    __slots__ = ("_values", "index", "segments", "size")
+    Both count the deadlines of spilled keys (`keyspace.spill`), which nothing else here includes.
+    """
+
+    __slots__ = ("_values", "index", "outdated", "segments", "size", "spilled")
 
     def __init__(self, values: Sequence[Container[bytes]]) -> None:
         """`values` are the database's segments."""
         self._values = values
         self.segments: list[dict[bytes, int]] = [UNUSED] * DEADLINE_SEGMENTS
         self.size = 0
+        self.spilled = 0
+        self.outdated: dict[bytes, int] | None = None
+        """While the image has a key index, receives the first deadline that each key loses (`IndexChanges`)."""
         self.index = ExpiryIndex(self.segments)
 
     def __len__(self) -> int:
@@ -84,10 +90,10 @@ class Deadlines(Mapping[bytes, int]):
         segments = self.segments
         return [key for key in keys if key in segments[hash(key) % DEADLINE_SEGMENTS]] if self.size else []
 
-    def in_order(self, start: Position) -> Iterator[Position]:
-        """Iterate over (deadline, key) from `start`. Any change invalidates the iterator."""
+    def in_order(self, start: Position, by_ms: int = NEVER_MS - 1) -> Iterator[Position]:
+        """Iterate over (deadline, key) from `start`, up to a time. Any change invalidates the iterator."""
         segments = self.segments
-        return ((segments[hash(key) % DEADLINE_SEGMENTS][key], key) for key in self.index.due(NEVER_MS - 1, start))
+        return ((segments[hash(key) % DEADLINE_SEGMENTS][key], key) for key in self.index.due(by_ms, start))
 
     def set(self, key: bytes, deadline_ms: int, is_stored_key: bool) -> None:
         """Set an existing key's deadline. `is_stored_key` saves a lookup if the value is stored under this object."""
@@ -99,10 +105,12 @@ class Deadlines(Mapping[bytes, int]):
                 segment = self.segments[hash(key) % DEADLINE_SEGMENTS] = {}
         elif old_ms == deadline_ms:
             return
-        elif (shared_ms := index.maybe_postpone(old_ms, deadline_ms)) is not None:
-            segment[key] = shared_ms
-            return
         else:
+            if self.outdated is not None:
+                self.outdated.setdefault(key, old_ms)
+            if (shared_ms := index.maybe_postpone(old_ms, deadline_ms)) is not None:
+                segment[key] = shared_ms
+                return
             segment[key] = NEVER_MS  # deleting and inserting the entry would make the dict grow
             index.remove(key, old_ms)
         if not is_stored_key:
@@ -114,8 +122,27 @@ class Deadlines(Mapping[bytes, int]):
         old_ms = self.segments[hash(key) % DEADLINE_SEGMENTS].pop(key, None)
         if old_ms is not None:
             self.size -= 1
+            if self.outdated is not None:
+                self.outdated.setdefault(key, old_ms)
             if not keep_in_index:
                 self.index.remove(key, old_ms)
+
+    def spill(self, keys: list[bytes]) -> list[Position]:
+        """Remove the deadlines of keys that leave memory, and return them."""
+        segments, remove = self.segments, self.index.remove
+        removed: list[Position] = []
+        for key in keys if self.size > self.spilled else ():
+            if (deadline_ms := segments[hash(key) % DEADLINE_SEGMENTS].pop(key, None)) is not None:
+                remove(key, deadline_ms)
+                removed.append((deadline_ms, key))
+        self.spilled += len(removed)
+        return removed
+
+    def admit(self, key: bytes, deadline_ms: int) -> None:
+        """Restore the deadline of a key that returns to memory under this object."""
+        self.size -= 1
+        self.spilled -= 1
+        self.set(key, deadline_ms, True)
 
     def load(self, loaded: LoadedDeadlines, on_step: Callable[[], None] = lambda: None) -> None:
         """Move `loaded` into a database without deadlines. `on_step` is called about every thousand keys."""
@@ -134,7 +161,8 @@ class Deadlines(Mapping[bytes, int]):
 
     def check(self) -> None:
         """Assert the invariants; O(n log n)."""
-        assert self.size == sum(map(len, self.segments))
+        assert self.spilled >= 0
+        assert self.size - self.spilled == sum(map(len, self.segments))
         if self.size or self.index:
             assert all(key in self._values[segment_of(key)] and key in self for key in self)
             self.index.check()

@@ -60,7 +60,9 @@ class _Bucket:
 class ExpiryIndex:
     """The keys of one database in order of expiry. Any change invalidates its iterators."""
 
-    __slots__ = ("_buckets", "_deadlines", "_integers", "_start_keys", "_starts", "companion", "floor_ms")
+    __slots__ = (
+        "_buckets", "_deadlines", "_integers", "_start_keys", "_starts", "companion", "floor_ms", "spilled_floor_ms",
+    )  # fmt: skip
 
     def __init__(self, deadlines: Sequence[Mapping[bytes, int]]) -> None:
         """`deadlines` has the current deadline of each key, by segment."""
@@ -70,7 +72,9 @@ class ExpiryIndex:
         """The lowest (deadline, key) of each bucket, followed by the end of the last one."""
         self._integers = 0
         self.floor_ms = NEVER_MS
-        """A lower bound of all deadlines, including those of `companion`."""
+        """A lower bound of all deadlines, including those of `companion` and of spilled keys."""
+        self.spilled_floor_ms = NEVER_MS
+        """A lower bound of the deadlines of spilled keys, which the index does not have."""
         self.companion: ExpiryIndex | None = None
 
     def __bool__(self) -> bool:
@@ -157,6 +161,11 @@ class ExpiryIndex:
             next_ms = min(column)
             yield bucket.keys, column
 
+    def set_spilled_floor(self, floor_ms: int) -> None:
+        """Set `spilled_floor_ms`."""
+        self.spilled_floor_ms = floor_ms
+        self.floor_ms = min(self.floor_ms, floor_ms)
+
     # Queries.
 
     def first_ms(self) -> int:
@@ -164,6 +173,8 @@ class ExpiryIndex:
         bucket = self._buckets[0]
         first_ms = (bucket.times or self._sort(0))[0] if bucket.count else NEVER_MS
         self.floor_ms = first_ms if self.companion is None else min(first_ms, self.companion.first_ms())
+        if self.spilled_floor_ms < self.floor_ms:
+            self.floor_ms = self.spilled_floor_ms
         return first_ms
 
     def has_between(self, after_ms: int, by_ms: int) -> bool:

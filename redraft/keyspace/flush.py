@@ -19,7 +19,8 @@ changes ahead of the walk is saved too, and joins the next batch.
 
 Strings, small collections and deletions are written in small batches. A batch with anything else is written key by key.
 The record of a cold value is copied from the image, which does not change until the flush is ingested. A paged
-value is frozen in constant time, and its pages follow all records (`page_flush`).
+value is frozen in constant time, and its pages follow all records (`page_flush`). The rows of a key index come
+between the two (`spill.row_flush`).
 
 Invariants: keys in `waiting` or `strings` are not written yet, and `waiting` takes precedence; a key in `saved` is in
 `waiting` or joins the next batch; `saved` and `strings` never hold state newer than N.
@@ -29,12 +30,12 @@ The caller schedules the flush. The writer owns the files and makes them durable
 
 from __future__ import annotations
 
-from bisect import bisect
 from collections import defaultdict, deque
 from collections.abc import Generator, Iterable, Iterator, Mapping
+from functools import partial
 from heapq import nlargest
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace import database_memory
@@ -45,7 +46,11 @@ from redraft.keyspace.database import ALL_SLOTS
 from redraft.keyspace.image_keys import prefix_of
 from redraft.keyspace.in_flight import InFlightKeys
 from redraft.keyspace.page_flush import PageFlush
+from redraft.keyspace.partition import MAX_BUCKET_KEYS, RUN_KEYS, RUN_UNITS, divide
+from redraft.keyspace.record_writer import RecordWriter
 from redraft.keyspace.scan_index import CRC_BITS, scan_position
+from redraft.keyspace.spill.indexing import value_size
+from redraft.keyspace.spill.row_flush import RowFlush
 from redraft.slots import key_slot, ranges_in, slots_of
 from redraft.values import codec
 from redraft.values.btree.paged import Paged
@@ -55,14 +60,8 @@ if TYPE_CHECKING:
     from redraft.keyspace.database import Database
     from redraft.keyspace.lazy_free import LazyFreeQueue
 
-RUN_KEYS = 1024
-"""Average number of keys sorted per step, about 0.5 ms of work."""
-MAX_BUCKET_KEYS = 4 * RUN_KEYS
-"""The maximum number of keys sorted in one step."""
 FEW_SLOTS = 1024
 """Below this many dirty slots, sort their numbers instead of iterating over all slots."""
-RUN_UNITS = 256
-"""The cost of sorting or partitioning `RUN_KEYS` keys, in units of one written record."""
 COLD_UNITS = 16
 """The cost of copying a cold record."""
 BATCH_KEYS = 64
@@ -70,31 +69,6 @@ BATCH_KEYS = 64
 LONG_BYTES = 1 << 16
 """A longer string is written in a step of its own."""
 SAMPLED_KEYS = 20_000
-SAMPLES = 8
-"""Sampled keys per partition. More samples give more even partitions."""
-
-
-class RecordWriter(Protocol):
-    """The destination of a flush. Keys arrive in strictly ascending order."""
-
-    def put(self, key: bytes, value: bytes) -> None:
-        """Write a record."""
-
-    def put_all(self, keys: list[bytes], values: list[bytes]) -> None:
-        """Write several records."""
-        for key, value in zip(keys, values, strict=True):
-            self.put(key, value)
-
-    def put_pieces(self, key: bytes, pieces: Iterable[bytes]) -> Iterator[None]:
-        """Write a record that is the concatenation of `pieces`, yielding after each piece."""
-        value = bytearray()
-        for piece in pieces:
-            value += piece
-            yield
-        self.put(key, bytes(value))
-
-    def delete(self, key: bytes) -> None:
-        """Delete a record, which need not exist."""
 
 
 Saved = bytes | tuple[codec.FrozenRecord | Paged | Cold, int | None]
@@ -212,7 +186,7 @@ class DatabaseFlush:
                 saved[key] = self._snapshot_key(key)
 
     def _snapshot_key(self, key: bytes) -> Saved:
-        value, deadline_ms = self._database.stored(key), self._database.deadlines.get(key)
+        value, deadline_ms = self._database.resident(key), self._database.deadlines.get(key)
         if (record := self._maybe_record(key, value, deadline_ms)) is not None:
             return record
         assert value is not None
@@ -240,7 +214,7 @@ class DatabaseFlush:
                 continue
             head = self.prefix + slot.to_bytes(2, "big") if self._has_slots else self.prefix
             slot_keys = by_slot.pop(slot, [])
-            for run in [slot_keys] if len(slot_keys) <= MAX_BUCKET_KEYS else (yield from self._divide(slot_keys)):
+            for run in [slot_keys] if len(slot_keys) <= MAX_BUCKET_KEYS else (yield from divide(slot_keys)):
                 run.sort()
                 keys += run
                 image_keys += [head + key for key in run]
@@ -319,7 +293,7 @@ class DatabaseFlush:
         record: Saved | None
         looked_up = list(filter(waiting.__contains__, keys)) if strings else keys
         database = self._database
-        states = zip(database.maybe_stored_all(looked_up), database.deadlines.get_all(looked_up), strict=True)
+        states = zip(database.resident_all(looked_up), database.deadlines.get_all(looked_up), strict=True)
         for key in keys:
             if strings and key not in waiting:
                 record = self._maybe_record(key, strings[key], None)
@@ -384,17 +358,6 @@ class DatabaseFlush:
         else:
             by_slot[0] += keys
 
-    def _divide(self, keys: list[bytes]) -> Generator[int, None, list[list[bytes]]]:
-        """Partition keys into ranges of about `RUN_KEYS` keys, using sampled pivots."""
-        pivots = sorted(keys[:: RUN_KEYS // SAMPLES])[SAMPLES::SAMPLES]
-        runs: list[list[bytes]] = [[] for _ in range(len(pivots) + 1)]
-        while keys:
-            for key in keys[-RUN_KEYS:]:
-                runs[bisect(pivots, key)].append(key)
-            del keys[-RUN_KEYS:]
-            yield RUN_UNITS
-        return runs
-
     def check(self) -> None:
         """Assert the invariants."""
         assert set(self.saved) <= self.waiting.union(self._changed_ahead)
@@ -430,14 +393,28 @@ class Flush:
     Databases are written in the order of their image key prefixes.
     """
 
-    __slots__ = ("_pages", "_work", "parts")
+    __slots__ = ("_pages", "_work", "parts", "rows")
 
-    def __init__(self, databases: list[Database], writer: RecordWriter, pages: PageFlush, *, has_slots: bool) -> None:
+    def __init__(
+        self, databases: list[Database], writer: RecordWriter, pages: PageFlush, *, has_slots: bool, has_rows: bool
+    ) -> None:
         dirty = [each for each in databases if each.is_rewritten or each.has_unflushed_changes()]
         parts = [DatabaseFlush(database, pages, has_slots=has_slots) for database in dirty]
         self.parts = sorted(parts, key=lambda part: part.prefix)
         self._pages = pages
-        self._work = chain(*[part.work(writer) for part in self.parts], pages.work(writer))
+        self.rows = {
+            prefix_of(each.generation, has_slots=True): RowFlush(
+                each.generation, index, writer, partial(value_size, each)
+            )
+            for each in databases
+            if has_rows and (index := each.stored_index) is not None
+        }
+        """The changes to the key index, by image key prefix."""
+        self._work = chain(
+            *[part.work(self.rows.get(part.prefix, writer)) for part in self.parts],
+            *[self.rows[prefix].write_rows() for prefix in sorted(self.rows)],
+            pages.work(writer),
+        )
 
     def step(self, units: int) -> bool:
         """Write about `units` records or pieces of large records. Returns whether the flush is complete."""
@@ -457,6 +434,8 @@ class Flush:
         """End a flush that is durable."""
         for part in self.parts:
             part.retire(lazy_free)
+        for rows in self.rows.values():
+            rows.retire(lazy_free)
 
     @property
     def keys(self) -> int:

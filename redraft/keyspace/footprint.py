@@ -6,7 +6,7 @@ measured incrementally on demand. Until then they count at their previous size. 
 assumed to be small: the estimate drives eviction, so it must not extrapolate from a few large values.
 
 A small collection counts at its packed size, and a cold value keeps its size, so the total does not depend on the value
-cache (`keyspace.cache`).
+cache (`keyspace.cache`). A spilled key counts like one with a cold value, and its index entries are estimated.
 
 Container overhead is computed from container sizes, and allocator overhead is sampled (`keyspace.sizes`).
 
@@ -28,12 +28,15 @@ from redraft.keyspace.key_order import KeyOrder
 from redraft.keyspace.scan_index import ScanIndex
 from redraft.keyspace.sizes import (
     ADDED_BYTES,
+    DEADLINE_BYTES,
+    DICT_ENTRY_BYTES,
     INDEX_ENTRY_BYTES,
     KEY_BYTES,
     LIST_BYTES,
     MEASURED_PER_QUERY,
     PACKED_BYTES,
     SPARE_LIST_BYTES,
+    VALUE_BYTES,
     added_bytes,
     counted_bytes,
     needs_other_form,
@@ -64,8 +67,9 @@ class Keys(Protocol):
     positions: ScanIndex
     segments: list[dict[bytes, Stored]]
     size: int
+    spilled: int
 
-    def stored(self, key: bytes) -> Stored | None: ...
+    def resident(self, key: bytes) -> Stored | None: ...
 
 
 class _TableSizes:
@@ -105,6 +109,8 @@ class Footprint:
         "pages",
         "records",
         "resized",
+        "spilled_key_bytes",
+        "spilled_value_bytes",
         "uncounted",
     )
 
@@ -117,6 +123,8 @@ class Footprint:
         """Bytes of the keys, and of the values in any state, excluding per-key overhead."""
         self.cold_bytes = self.cold_values = 0
         """The part of `held_bytes` that is not in memory, and the number of those values."""
+        self.spilled_key_bytes = self.spilled_value_bytes = 0
+        """The parts of `key_bytes` and `cold_bytes` that belong to spilled keys."""
         self.largest_cold_bytes = 0
         """The size of the largest value that was cold when it was added, as from an image."""
         self.paged: dict[bytes, int] = {}
@@ -200,25 +208,53 @@ class Footprint:
         else:
             size = self.measure(key, value) if key in self.uncounted else counted_bytes(value)
             self.records.pop(key, None)
+            if type(value) is bytearray:  # its record has no spare capacity
+                self.held_bytes -= size - len(value)
+                size = len(value)
         self.cold_bytes += size
         self.cold_values += 1
         return size
 
-    def on_loaded(self, value: AnyValue | Packed, size: int) -> None:
-        """Count a value that was cold, at `size` bytes, as resident."""
+    def on_loaded(self, value: AnyValue | Packed, size: int, *, keeps_size: bool) -> None:
+        """Count a value that was cold, at `size` bytes, as resident. It has lost any spare capacity, but `keeps_size`
+        if the key index has that size, so that spilling it again does not change the total."""
         self.cold_bytes -= size
         self.cold_values -= 1
         if not isinstance(value, (bytes, bytearray)):
-            value.counted_bytes = value_bytes(value)  # it has lost any spare capacity
+            value.counted_bytes = size if keeps_size else value_bytes(value)
         if type(value) is not bytes:
             self.held_bytes += counted_bytes(value) - size
+
+    def add_spilled(self, keys: int, all_key_bytes: int, all_value_bytes: int) -> None:
+        """Count the keys that a restart has not loaded, given the totals that include the others."""
+        self.spilled_key_bytes = all_key_bytes - self.key_bytes
+        self.spilled_value_bytes = max(0, all_value_bytes - self.held_bytes)
+        self.key_bytes = all_key_bytes
+        self.held_bytes += self.spilled_value_bytes
+        self.cold_bytes += self.spilled_value_bytes
+        self.cold_values += keys
+
+    def on_admitted(self, key_bytes: int, value_bytes: int, *, is_last: bool) -> None:
+        """Count a key that returns to memory. The total after a restart is an estimate, which this corrects if it
+        proves wrong."""
+        self.spilled_key_bytes -= key_bytes
+        self.spilled_value_bytes -= value_bytes
+        if is_last or self.spilled_value_bytes < 0:
+            self.held_bytes -= self.spilled_value_bytes
+            self.cold_bytes -= self.spilled_value_bytes
+            self.spilled_value_bytes = 0
+
+    def spilled_bytes(self, keys: Keys) -> int:
+        """The part of `all_bytes` that the spilled keys would take apart from their values."""
+        objects_bytes = round((KEY_BYTES + self._added_bytes - VALUE_BYTES) * keys.spilled)
+        return self.spilled_key_bytes + objects_bytes + _spilled_index_bytes(keys)
 
     def all_bytes(self, keys: Keys) -> int:
         """Estimate the bytes that all keys and values take. Some changed collections are measured now; each that was
         never measured is assumed to be as large as the lower quartile of the small ones among these."""
         uncounted_bytes = 0
         if self.uncounted:
-            sizes = self.count(MEASURED_PER_QUERY, keys.stored)
+            sizes = self.count(MEASURED_PER_QUERY, keys.resident)
             small = sorted([size for size in sizes if size <= MAX_BYTES]) or [0]
             uncounted_bytes = small[len(small) // 4] * (len(self.uncounted) - len(self._outdated))
         size = keys.size
@@ -229,11 +265,13 @@ class Footprint:
 
     def index_bytes(self, keys: Keys) -> int:
         """Memory used by key indexes, excluding dict capacity that shrinking will reclaim."""
-        size, deadlines = keys.size, keys.deadlines
-        if not size:
+        if not keys.size:
             return 0
+        size, deadlines = keys.size - keys.spilled, keys.deadlines
         found = INDEX_ENTRY_BYTES * size + self._value_tables.measure(keys.segments, size)
-        if timed := deadlines.size:
+        if keys.spilled:
+            found += _spilled_index_bytes(keys)
+        if timed := deadlines.size - deadlines.spilled:
             found += deadlines.index.memory_bytes(timed) + self._deadline_tables.measure(deadlines.segments, timed)
         if keys.field_deadlines.size:
             found += keys.field_deadlines.memory_bytes()
@@ -243,7 +281,7 @@ class Footprint:
     def _sample_overhead(self, keys: Keys) -> None:
         """Sample the allocator overhead of keys and strings."""
         items = [
-            (key, value) for key in keys.order.sample_keys(SAMPLED_KEYS) if (value := keys.stored(key)) is not None
+            (key, value) for key in keys.order.sample_keys(SAMPLED_KEYS) if (value := keys.resident(key)) is not None
         ]
         self._added_bytes = added_bytes(items) / len(items) if items else ADDED_BYTES
         self._sampled_at_size = keys.size
@@ -297,15 +335,15 @@ class Footprint:
         """The footprint's containers of existing keys."""
         return self.uncounted, self._outdated, self.records
 
-    def check(self, held: dict[bytes, Stored]) -> None:
-        """Assert the invariants, for all keys and their values."""
+    def check(self, held: dict[bytes, Stored], spilled: int) -> None:
+        """Assert the invariants, for all keys in memory and their values, and the number of spilled keys."""
         uncounted, outdated = self.uncounted, self._outdated
-        assert self.key_bytes == sum(map(len, held))
-        assert self.held_bytes == sum(
+        assert self.key_bytes - self.spilled_key_bytes == sum(map(len, held))
+        assert self.held_bytes - self.spilled_value_bytes == sum(
             outdated.get(key, 0) if key in uncounted else counted_bytes(value) for key, value in held.items()
         )
         cold = [value.counted_bytes for value in held.values() if type(value) is Cold]
-        assert (self.cold_bytes, self.cold_values) == (sum(cold), len(cold))
+        assert (self.cold_bytes, self.cold_values) == (sum(cold) + self.spilled_value_bytes, len(cold) + spilled)
         assert self.catalog == {key for key, value in held.items() if type_name_of(value) in LISTED_TYPES}
         assert outdated.keys() <= uncounted
         assert self.paged_bytes == sum(self.paged.values())
@@ -319,6 +357,11 @@ class Footprint:
             value = held[key]
             assert not isinstance(value, (bytes, Cold))
             assert key in uncounted or maybe_pack(value) == maybe_pack(unpack(self.records[key]))
+
+
+def _spilled_index_bytes(keys: Keys) -> int:
+    key_bytes = INDEX_ENTRY_BYTES + DICT_ENTRY_BYTES
+    return key_bytes * keys.spilled + (DEADLINE_BYTES + DICT_ENTRY_BYTES) * keys.deadlines.spilled
 
 
 def is_sparse(held: dict[bytes, Any]) -> bool:

@@ -11,6 +11,7 @@ The state is local to a replica. Times are monotonic milliseconds.
 from __future__ import annotations
 
 from collections.abc import Collection
+from itertools import chain
 
 from redraft.keyspace.access_sketch import EPOCH_MS, AccessSketch
 from redraft.keyspace.database import Database
@@ -131,7 +132,7 @@ class AccessTimes:
 
     def _rebuild_exact(self) -> None:
         """Keep exact times for just the existing keys."""
-        self._exact = {hash(key): self.time_ms(key) for key in self.database.all_keys()}
+        self._exact = {hash(key): self.time_ms(key) for key in chain.from_iterable(self.database.segments)}
         self._sketch, self._backdated, self._cells = None, {}, self._exact
 
     def _build_sketch(self) -> None:

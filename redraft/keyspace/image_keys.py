@@ -17,7 +17,7 @@ Each replica switches on its own schedule. No replicated state depends on the fo
 
 from __future__ import annotations
 
-from redraft.slots import key_slot
+from redraft.slots import key_slot, slots_of
 
 SLOTS_BIT = 1 << 30
 """This generation bit is flipped if a slot follows. Before that it is set only for the idempotency database."""
@@ -38,6 +38,14 @@ def image_key(generation: int, key: bytes, *, has_slots: bool) -> bytes:
     if has_slots:
         return ((generation ^ SLOTS_BIT) << 16 | key_slot(key)).to_bytes(6, "big") + key
     return generation.to_bytes(4, "big") + key
+
+
+def image_keys(generation: int, keys: list[bytes], *, has_slots: bool) -> list[bytes]:
+    """Batch version of `image_key`."""
+    prefix = prefix_of(generation, has_slots=has_slots)
+    if not (has_slots and keys):
+        return [prefix + key for key in keys]
+    return [prefix + slot.to_bytes(2) + key for slot, key in zip(slots_of(keys), keys, strict=True)]
 
 
 def key_of(image_key: bytes, *, has_slots: bool) -> bytes:

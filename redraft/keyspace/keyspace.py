@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable
+from enum import Enum, auto
 from functools import partial
 from typing import Protocol
 
@@ -30,7 +31,7 @@ from redraft.keyspace.cache.lost_pages import on_uncopied
 from redraft.keyspace.cache.value_cache import NO_LIMIT, ValueCache
 from redraft.keyspace.cold.store import ColdStore
 from redraft.keyspace.database import Database
-from redraft.keyspace.flush import DatabaseFlush, Flush, RecordWriter
+from redraft.keyspace.flush import DatabaseFlush, Flush
 from redraft.keyspace.image_keys import in_image, prefix_of
 from redraft.keyspace.indexes import Contents, Definition, Indexes
 from redraft.keyspace.lazy_free import LazyFreeQueue
@@ -39,11 +40,14 @@ from redraft.keyspace.loading import ImageLoader
 from redraft.keyspace.migration_ledger import MigrationLedger
 from redraft.keyspace.ownership import Ownership
 from redraft.keyspace.page_flush import PageFlush
+from redraft.keyspace.record_writer import RecordWriter
 from redraft.keyspace.reply_cache import NO_REPLIES, ReplyCache, ReplySnapshot
 from redraft.keyspace.scan_index import CRC_BITS
 from redraft.keyspace.segments import LOADED_KEYS
 from redraft.keyspace.sizes import MEASURED_PER_QUERY
 from redraft.keyspace.slot_counts import COUNTED_KEYS
+from redraft.keyspace.spill import indexing
+from redraft.keyspace.stored_index import Summaries, is_complete
 from redraft.keyspace.transactions import EMPTY_LEDGER, Ledger
 from redraft.keyspace.waiters import Waiter, Waiters
 from redraft.slots import SlotRanges
@@ -75,6 +79,12 @@ class KeyspaceMeta(msgspec.Struct, frozen=True, array_like=True):
     """May differ between replicas."""
     has_pages: bool = False
     """Whether values may be stored in pages. Not replicated."""
+    key_index: Summaries | None = None
+    """None unless the image has a key index (`keyspace.spill`). Not replicated."""
+
+    def without_key_index(self) -> KeyspaceMeta:
+        """The metadata for an image that has no rows."""
+        return msgspec.structs.replace(self, key_index=None)
 
     def image_generations(self) -> set[int]:
         """The on-disk generation numbers of all databases, including the idempotency database."""
@@ -87,6 +97,15 @@ class KeyspaceMeta(msgspec.Struct, frozen=True, array_like=True):
     def prefixes(self) -> set[bytes]:
         """The key prefixes of the image's live records."""
         return {generation.to_bytes(4, "big") for generation in self.image_generations()}
+
+
+class IndexState(Enum):
+    """How far a shard's key index has come (`spill.indexing`)."""
+
+    NONE = auto()
+    BUILDING = auto()
+    COMPLETE = auto()
+    """The image has the rows of all its keys."""
 
 
 class Observer(Protocol):
@@ -130,6 +149,7 @@ class Keyspace:
 
     __slots__ = (
         "_abandoned",
+        "_index_after_flush",
         "_next_generation",
         "_on_change",
         "_on_expired",
@@ -142,6 +162,7 @@ class Keyspace:
         "has_slots",
         "idempotency_records",
         "imported_bytes",
+        "index_state",
         "indexes",
         "lazy_free",
         "ledger",
@@ -165,6 +186,9 @@ class Keyspace:
         self.cold_store = ColdStore()
         self.cold_store.pages.store.cache = self.cache.pages
         self._page_flush: PageFlush | None = None
+        self.index_state = IndexState.NONE
+        self._index_after_flush: IndexState | None = None
+        """The state that the running flush leads to, if it changes it."""
         self._abandoned: list[Database] = []
         """Databases to be freed once their flush has written them."""
         self.generations = list(range(database_count))
@@ -361,6 +385,8 @@ class Keyspace:
     def _new_database(self, generation: int) -> Database:
         database = Database(generation, self.lazy_free, self.cache, self.cold_store)
         database.on_change, database.on_expired = self._on_change, self._on_expired
+        if self.index_state is not IndexState.NONE:
+            indexing.begin(database, is_usable=self.index_state is IndexState.COMPLETE)
         return database
 
     def set_limit(self, limit: int) -> None:
@@ -442,16 +468,23 @@ class Keyspace:
     # Flushing and loading.
 
     def begin_flush(self, writer: RecordWriter, *, is_new_image: bool = False) -> Flush:
-        """Start a flush of the current state. The caller must capture `meta()` at the same moment. For a new
-        image, all keys must be dirty."""
+        """Start a flush of the current state. The caller must capture `meta()` at the same moment. A new image gets no
+        key index, and all keys must be in memory and dirty."""
         parts, self.imported_bytes = self.parts(), 0
         self.cold_store.failures.readable = None  # these keys may have changed, which the dirty sets will not show
         for database in parts:
             database.changes = 0
+            indexing.freeze(database)
+        self._index_after_flush = None
+        if self.index_state is not IndexState.NONE and is_new_image:
+            self._set_index_state(IndexState.BUILDING)
+            self._index_after_flush = IndexState.NONE
+        elif self.index_state is IndexState.BUILDING and not any(map(indexing.has_old_keys, parts)):
+            self._index_after_flush = IndexState.COMPLETE
         self._undo_page_flush()
         on_lost = partial(on_uncopied, self) if is_new_image else None
         self._page_flush = PageFlush(self.cold_store.pages, self.generations, on_lost)
-        return Flush(parts, writer, self._page_flush, has_slots=self.has_slots)
+        return Flush(parts, writer, self._page_flush, has_slots=self.has_slots, has_rows=not is_new_image)
 
     def _undo_page_flush(self) -> None:
         if self._page_flush is not None:
@@ -470,11 +503,35 @@ class Keyspace:
         """Record that the running flush is durable."""
         self.cold_store.has_slots = self.has_slots
         for database in self.parts():
-            database.in_flight = None
+            database.on_flushed()
+        if self.cold_store.staged:
+            self.cold_store.drop_outdated()
+        if self._index_after_flush is not None:
+            self._set_index_state(self._index_after_flush)
+            self._index_after_flush = None
         if self._page_flush is not None:
             self._page_flush.on_durable()
             self._page_flush = None
         self.cache.on_flushed()
+
+    def begin_indexing(self) -> None:
+        """Have the following flushes build a key index. The image must have slot prefixes."""
+        self._set_index_state(IndexState.BUILDING)
+
+    def _set_index_state(self, state: IndexState) -> None:
+        self.index_state = state
+        for database in self.parts():
+            if state is IndexState.NONE:
+                indexing.end(database)
+            elif database.stored_index is None:
+                indexing.begin(database)
+            else:
+                database.stored_index.is_usable = state is IndexState.COMPLETE
+            self.remeasure(database)
+
+    def has_spilled_keys(self) -> bool:
+        """Whether any key is only in the image, which therefore cannot be rebuilt."""
+        return any(database.spilled for database in self.parts())
 
     def rewrite_all(self) -> None:
         """Make the next flush write every key."""
@@ -495,13 +552,15 @@ class Keyspace:
         """Keys changed since the last flush began."""
         return sum(len(database.dirty) + len(database.dirty_strings) for database in self.parts())
 
-    def meta(self) -> KeyspaceMeta:
-        """The metadata to store in the image."""
+    def meta(self, *, has_key_index: bool = True) -> KeyspaceMeta:
+        """The metadata to store in the image, which may be a new one without a key index."""
+        has_summaries = has_key_index and self.index_state is not IndexState.NONE
         generations = self.generations.copy()
         waiters = self.waiters.replicated()
         return KeyspaceMeta(
             generations, self._next_generation, self.limit, waiters, self.thresholds, self.library.snapshot(),
             self.has_slots, self.ownership, self.ledger, self.replies.snapshot(), self.cold_store.pages.is_used,
+            indexing.summarize_all(self.parts()) if has_summaries else None,
         )  # fmt: skip
 
     @classmethod
@@ -511,7 +570,6 @@ class Keyspace:
         records: Iterable[tuple[bytes, bytes]],
         progress: Callable[[int], None] | None = None,
         progress_keys: int = LOADED_KEYS,
-        on_garbage: Callable[[int], None] | None = None,
         cache_bytes: int = NO_LIMIT,
         *,
         validates: bool = False,
@@ -519,9 +577,11 @@ class Keyspace:
         """Load a keyspace from an image's records, which must be sorted by key.
 
         `progress` receives the running key count at least every `progress_keys` keys or megabyte, and while deadlines
-        are indexed. Generations not listed in `meta` are skipped and reported to `on_garbage`. Values beyond the first
-        `cache_bytes` stay cold. `validates` also checks the contents of small collections, for an image from another
-        node. Raises CorruptDataError.
+        are indexed. Generations not listed in `meta` are skipped. Values beyond the first `cache_bytes` stay cold.
+        `validates` also checks the contents of small collections, for an image from another node. Raises
+        CorruptDataError.
+
+        If the key index is complete, the pinned records suffice (`indexing.pinned_records`). The rest is spilled.
         """
         keyspace = cls(len(meta.generations))
         keyspace._next_generation = meta.next_generation
@@ -540,6 +600,9 @@ class Keyspace:
             raise CorruptDataError("two databases in the image have the same generation")
         for waiter in meta.waiters:
             keyspace.waiters.add(waiter)
+        pinned: list[bytes] = []
+        if meta.key_index is not None:
+            records = indexing.noting_pinned(records, pinned)
         loader = ImageLoader(
             records, progress, progress_keys, cache_bytes, has_slots=meta.has_slots, validates=validates
         )
@@ -550,10 +613,20 @@ class Keyspace:
                 loader.load(keyspace.idempotency_records)
             else:
                 loader.skip()
-                if on_garbage is not None:
-                    on_garbage(int.from_bytes(prefix, "big"))
+        if meta.key_index is not None:
+            keyspace._load_key_index(meta.key_index, pinned)
         keyspace._install_hooks()
         return keyspace
+
+    def _load_key_index(self, summaries: Summaries, pinned: list[bytes]) -> None:
+        """Continue with an image's key index. `pinned` are image keys."""
+        for number, generation in enumerate(self.generations):
+            if generation in summaries:
+                self.database(number)
+        is_usable = is_complete(summaries)
+        self.index_state = IndexState.COMPLETE if is_usable else IndexState.BUILDING
+        for database in self.parts():
+            indexing.resume(database, summaries.get(database.generation), pinned, is_usable=is_usable)
 
     # Slot migration (see `keyspace.ownership`).
 
@@ -633,7 +706,7 @@ class Keyspace:
                 return
         for database in self.databases.values():
             if len(database.footprint.uncounted) > MEASURED_PER_QUERY:
-                database.footprint.count(keys, database.stored)
+                database.footprint.count(keys, database.resident)
                 return
 
     def prepare_slots(self, keys: int) -> bool:

@@ -36,7 +36,7 @@ class UnreadablePageError(CorruptDataError):
 
 
 class PageWriter(Protocol):
-    """The methods of `flush.RecordWriter` that pages need."""
+    """The methods of `RecordWriter` that pages need."""
 
     def put(self, key: bytes, value: bytes) -> None: ...
     def delete(self, key: bytes) -> None: ...

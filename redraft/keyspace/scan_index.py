@@ -77,7 +77,7 @@ def scan_position(key: bytes) -> int:
     return key_slot(key) << CRC_BITS | (crc32(key) or 1)
 
 
-def _positions_of(keys: list[bytes]) -> list[int]:
+def positions_of(keys: list[bytes]) -> list[int]:
     """The scan position of each key. Three times as fast if none has a hash tag."""
     if may_have_tags(keys):
         return list(map(scan_position, keys))
@@ -225,7 +225,7 @@ class ScanIndex:
         parts = self._sub_buckets.get(number)
         if parts is None:
             parts = self._sub_buckets[number] = [[] for _ in range(PARTS)]
-        for key, position in zip(bucket, _positions_of(bucket), strict=True):
+        for key, position in zip(bucket, positions_of(bucket), strict=True):
             parts[position >> PART_SHIFT & PARTS - 1].append(key)
         bucket.clear()
 
@@ -270,8 +270,7 @@ class ScanIndex:
         There may be extra keys up to an aligned position, and recently deleted keys. While too many keys are
         pending, the page is empty and the cursor does not advance.
         """
-        self._scanned = True
-        if self.index_pending(INDEXED_PER_CALL) and self._pending_runs:
+        if self.prepare(INDEXED_PER_CALL):
             return [], max(position, 1)
         found: list[bytes] = []
         is_clean = self._is_clean()
@@ -332,7 +331,7 @@ class ScanIndex:
         if keys is not self._ordered or len(keys) != len(self._ordered_positions):
             if not is_clean:
                 self._purge(keys)
-            key_positions = _positions_of(keys)
+            key_positions = positions_of(keys)
             # Positions are exact as floats, which Python compares faster than large integers.
             positions = sorted(range(len(keys)), key=list(map(float, key_positions)).__getitem__)
             keys[:] = map(keys.__getitem__, positions)

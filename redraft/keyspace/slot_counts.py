@@ -2,7 +2,7 @@
 
 Every DBSIZE during a slot migration needs these counts, and computing them takes 250 ms per million keys. Most
 databases never need them, so they are built on first use, one segment at a time (`keyspace.database`), and then updated
-on every insert and delete.
+on every insert and delete. An image with a key index stores them, and they include the spilled keys (`keyspace.spill`).
 
 Invariant (`Database.check`): the counts match the keys in the counted segments, and none is 0.
 """
@@ -13,6 +13,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 
+from redraft.keyspace.segments import SEGMENTS
 from redraft.slots import key_slot, slots_of
 from redraft.values.sizes import NUMBER_BYTES
 
@@ -39,9 +40,13 @@ class SlotCounts:
             keys -= len(segment)
         return self.counted_segments < len(self._segments)
 
+    def adopt(self, by_slot: Counter[int]) -> None:
+        """Take the counts of all keys."""
+        self.by_slot, self.counted_segments = by_slot, len(self._segments)
+
     def add(self, key: bytes, change: int) -> None:
         """Record that a key was added (1) or deleted (-1)."""
-        if self._segment_of(key) < self.counted_segments:
+        if self.counted_segments == SEGMENTS or self._segment_of(key) < self.counted_segments:
             self._change(key_slot(key), change)
 
     def add_all(self, keys: list[bytes], change: int) -> None:

@@ -22,7 +22,8 @@ def import_strings(database: Database, keys: list[bytes], values: list[bytes]) -
     """Import distinct migrating keys: `replace_all` plus `dirty_by_slot`, with a fast path if all are new."""
     allocate(database.segments)
     segments = database.segments_of(keys)
-    if database.flushing is not None or database.on_change is not None or any(map(contains, segments, keys)):
+    is_observed = database.flushing is not None or database.on_change is not None or database.stored_index is not None
+    if is_observed or any(map(contains, segments, keys)):
         database.replace_all(keys, values)
         dirty_by_slot(database, keys)
         return
@@ -55,7 +56,8 @@ def _dirty_between(database: Database, first_slot: int, last_slot: int) -> None:
 def delete_first(database: Database, first: int, end: int, limit: int) -> int:
     """Delete the first `limit` keys in a position range, ordered by position and name. Returns the count."""
     keys = database.first_keys_between(first, end, limit)
-    if database.flushing is not None or database.on_change is not None:
+    if database.flushing is not None or database.on_change is not None or database.spilled:
+        database.look_up(keys)
         others = keys
     else:
         others = take_strings(database, keys)
@@ -89,6 +91,8 @@ def take_strings(database: Database, keys: Iterable[bytes]) -> list[bytes]:
     database.positions.discard(database.size, len(taken))
     if database.slot_counts is not None:
         database.slot_counts.add_all(taken, -1)
+    if database.stored_index is not None:
+        database.stored_index.changes.toggled.update(taken)
     database.footprint.held_bytes -= size
     database.footprint.key_bytes -= sum(map(len, taken))
     return others

@@ -4,7 +4,7 @@ Redis stores 24 bits in each object. A `bytes` object has no room for that, so e
 dict, except under `noeviction` (`idle_times`). A mark is the tick's time in milliseconds (LRU), or the minute and a
 logarithmic counter (LFU). Marks and key objects are shared, so a key costs only its dict entry, about 40 bytes. A key
 without a mark counts as created when tracking began. The marks of missing keys are swept incrementally, so expiry and
-migration need no hooks.
+migration need no hooks. So are those of spilled keys, which then rank below all keys that were used since.
 
 This state is local to a replica. See `commands.access_recorder` for the keys that a command accesses,
 `memory.key_accesses` for reads at other replicas, and `node.replica.memory.eviction_candidates` for the choice of keys.
@@ -104,12 +104,12 @@ class DatabaseUsage:
         segments, all_marks, frequency = self.database.segments, self._marks, self._frequency
         if self.recently_used is not None:
             keys = list(keys)
-            self.recently_used.update({key: None for key in keys if key in self.database})
+            self.recently_used.update({key: None for key in keys if self.database.resident(key) is not None})
         for key in keys:
             number = hash(key) >> HASH_SHIFT & SEGMENT_MASK
             marks = all_marks[number]
             mark = marks.get(key)
-            if key not in segments[number]:
+            if key not in segments[number] and not (self.database.spilled and self.database.keep_if_found(key)):
                 if mark is not None:
                     del marks[key]
                     self.marked -= 1
@@ -118,7 +118,7 @@ class DatabaseUsage:
                 self.marked += 1
             else:
                 marks[key] = now_ms if frequency is None else frequency.used(mark, now_ms)
-        if self.marked > self.database.size:
+        if self.marked > self.database.size - self.database.spilled:
             self.sweep()
 
     def _first_mark(self, now_ms: int, is_read: bool) -> int:
@@ -149,7 +149,7 @@ class DatabaseUsage:
 
     def sweep(self) -> None:
         """Drop one segment's marks of missing keys, if there are too many. Takes about 3 ms per million keys."""
-        if self.marked <= self.database.size * 5 // 4 + SPARE_KEYS:
+        if self.marked <= (self.database.size - self.database.spilled) * 5 // 4 + SPARE_KEYS:
             return
         number = self._swept = (self._swept + 1) % SEGMENTS
         marks = self._marks[number]
@@ -223,7 +223,7 @@ class KeyspaceUsage:
         uses, now_ms = self.of(database), self.now_ms
         for key, value in zip(history.keys, history.values, strict=True):
             order = value if history.is_frequency else now_ms - value
-            if key in database and (replaces or order > uses.order(key, now_ms)):
+            if database.resident(key) is not None and (replaces or order > uses.order(key, now_ms)):
                 uses.set_order(key, order, now_ms)
 
     def stop_tracking(self) -> None:

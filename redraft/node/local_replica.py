@@ -94,9 +94,8 @@ class LocalReplica(ShardState):
         candidates = EvictionCandidates(node, shard, self.locks, self.key_accesses, node.memory.duplicates)
         self.evictor = Evictor(node, self, candidates, self.watches)
 
-        node.memory.value_cache.add(
-            shard.keyspace, storage.read, partial(node.storage.flush_pacer.request, shard), storage.read_all
-        )
+        request_flush = partial(node.storage.flush_pacer.request, shard)
+        node.memory.value_cache.add(shard.keyspace, storage.read, request_flush, storage.read_all, storage.list_keys)
 
         self.redirect = Redirect(node, self)
         self.session_commands = SessionCommands(node, context)

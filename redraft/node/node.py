@@ -28,6 +28,7 @@ from redraft.node.loop.busy_input import BusyInput
 from redraft.node.loop.client_input import ClientInput
 from redraft.node.loop.disk_quota import DiskQuota
 from redraft.node.loop.disk_stall import DiskStall
+from redraft.node.loop.key_spill import KeySpill
 from redraft.node.loop.live_settings import follow_settings
 from redraft.node.loop.log_repair import LogRepair
 from redraft.node.loop.out_of_memory import OutOfMemory
@@ -125,6 +126,7 @@ class Node(TickLoop):
         self.log_repair = LogRepair(self)
         DiskStall(self, self.log_repair)
         OutOfMemory(self)
+        KeySpill(self)
         self.write_stall = WriteStall(self)
         DiskQuota(self, self.write_stall.schedule)
         self.shutdown = GracefulShutdown(self)

@@ -1,18 +1,22 @@
-"""Predicts the cold values that calls or a log entry will read. A wrong prediction costs only time."""
+"""Predicts the cold values and spilled keys that calls or a log entry will read. A wrong prediction costs only time."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from itertools import islice
 
 from redraft.commands.command import Command
 from redraft.commands.field_expiry import cold_hashes
 from redraft.commands.replication import APPLY
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import SELECTS
-from redraft.commands.value_keys import may_read_values, value_keys
+from redraft.commands.value_keys import may_read_values, named_keys, value_keys
 from redraft.keyspace.cache.staging import cold_among
-from redraft.keyspace.cold.store import ColdKey
+from redraft.keyspace.cold.store import ColdKey, ColdReadError
+from redraft.keyspace.database import Database
+from redraft.keyspace.expiry_index import START, Position
 from redraft.keyspace.keyspace import Keyspace
 from redraft.shard import entry
 from redraft.shard.reply_plans import decode_plan
@@ -29,8 +33,12 @@ def command_of(table: CommandTable, argv: list[bytes]) -> Command | None:
 
 def of_call(keyspace: Keyspace, command: Command, argv: list[bytes], database: int) -> Sequence[ColdKey]:
     """The cold keys of one call."""
+    if (found := keyspace.databases.get(database)) is None:
+        return ()
     keys = value_keys(command, argv)
-    return cold_among(keyspace.databases[database], keys) if keys and database in keyspace.databases else ()
+    if found.spilled:
+        return cold_among(found, keys, named_keys(command, argv))
+    return cold_among(found, keys) if keys else ()
 
 
 def of_calls(
@@ -61,23 +69,36 @@ def of_entry(keyspace: Keyspace, table: CommandTable, data: bytes) -> list[ColdK
 def _of_expiry_cycles(keyspace: Keyspace, data: bytes) -> list[ColdKey]:
     time_ms = entry.header(data).time_ms
     databases = keyspace.databases
-    if not any(database.field_deadlines.has_expired(time_ms) for database in databases.values()) or b"REAP" not in data:
+    may_read = any(each.deadlines.spilled or each.field_deadlines.has_expired(time_ms) for each in databases.values())
+    if not may_read or b"REAP" not in data:
         return []
     found: list[ColdKey] = []
     for number, argv in entry.commands(data):
         match argv if number in databases else None:
             case [b"REDRAFT", b"REAP", count] | [b"REDRAFT", b"REAP-UNLOCKED", count, _] if _NUMBER.fullmatch(count):
-                found += cold_hashes(databases[number], time_ms, int(count))
-            case [b"REDRAFT", b"REAP-FROM" | b"REAP-UNLOCKED", count, _, _, start_ms, key, *_] if (
-                count.isdigit() and start_ms.isdigit()
+                found += of_expiry_cycle(databases[number], time_ms, int(count))
+            case [b"REDRAFT", b"REAP-FROM" | b"REAP-UNLOCKED", count, key_ms, key, hash_ms, hash_key, *_] if (
+                count.isdigit() and key_ms.isdigit() and hash_ms.isdigit()
             ):
-                found += cold_hashes(databases[number], time_ms, int(count), (int(start_ms), key))
+                starts = (int(key_ms), key), (int(hash_ms), hash_key)
+                found += of_expiry_cycle(databases[number], time_ms, int(count), *starts)
     return found
+
+
+def of_expiry_cycle(
+    database: Database, now_ms: int, count: int, first_key: Position = START, first_hash: Position = START
+) -> list[ColdKey]:
+    """The spilled keys that a cycle of active expiry deletes, and the cold hashes that it may read."""
+    due: list[bytes] = []
+    if database.deadlines.spilled:
+        with suppress(ColdReadError):  # the replica has halted
+            due = list(islice(database.due(now_ms, first_key), count))
+    return cold_among(database, (), due) + cold_hashes(database, now_ms, count, first_hash)
 
 
 def _of_named_keys(keyspace: Keyspace, table: CommandTable, data: bytes) -> list[ColdKey]:
     count = entry.header(data).commands
-    if count == 1 and (words := _FIRST_WORDS.match(data, entry.HEADER_BYTES)):
+    if count == 1 and not keyspace.has_spilled_keys() and (words := _FIRST_WORDS.match(data, entry.HEADER_BYTES)):
         command = command_of(table, list(words.groups()))
         if command is not None and not may_read_values(command):  # do not decode coalesced SETs or a migration chunk
             return []

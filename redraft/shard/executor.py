@@ -33,6 +33,7 @@ from redraft.commands.reservations import Action, QueueScan, missing_stream_erro
 from redraft.commands.table import CommandTable
 from redraft.commands.tally import Tally
 from redraft.commands.traits import NAMES_WAITER
+from redraft.commands.value_keys import named_keys
 from redraft.errors import CommandError, StorageError
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.keyspace import Keyspace
@@ -305,6 +306,8 @@ class Executor:
         if db is not None:
             reading.db = writing.db = db
             reading.database = writing.database = database
+            if db.spilled:
+                db.look_up([key for call in zip(commands, argvs, strict=False) for key in named_keys(*call)])
         needs_runs = db is None or self.event_emitter is not None or self.slots is not None
         replies: list[Reply] = []
         reply: Reply
@@ -425,6 +428,8 @@ class Executor:
         if cache.is_urgent:
             cache.trim()
         first = started = monotonic_ns()
+        if context.db.spilled:
+            context.db.look_up([key for argv in argvs for key in named_keys(command, argv)])
         if run is not None and len(argvs) > 1 and slow_ns >= RUN_NS:
             try:
                 together = run(context, argvs)

@@ -36,9 +36,10 @@ from redraft.errors import CommandError, StorageError
 from redraft.ids import GroupId, Index, Term
 from redraft.keyspace.cold.lost_values import RETRY
 from redraft.keyspace.cold.store import ColdReadError
-from redraft.keyspace.flush import Flush, RecordWriter
+from redraft.keyspace.flush import Flush
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
 from redraft.keyspace.ownership import Ownership
+from redraft.keyspace.record_writer import RecordWriter
 from redraft.levels import PAGES, SLOTS_IN_IMAGES
 from redraft.raft.errors import EntryTooBigError, NotLeaderError, TransferInProgressError, UncommittedFullError
 from redraft.raft.member import RaftNode
@@ -724,7 +725,7 @@ class Shard:
         pages = self.keyspace.cold_store.pages
         pages.is_used |= self._table.level >= PAGES
         pages.skip_to(self.applied.index)
-        point = FlushPoint(self.applied, self.keyspace.meta())
+        point = FlushPoint(self.applied, self.keyspace.meta(has_key_index=not is_new_image))
         self.flush = self.keyspace.begin_flush(writer, is_new_image=is_new_image)
         self.flushing_bytes = self.logged_bytes_since_flush
         self.logged_bytes_since_flush = 0

@@ -44,6 +44,7 @@ from redraft.storage.image_records import (
     FIRST_PART,
     META_KEY,
     PART_BYTES,
+    ROWS_PREFIX,
     SPLIT,
     SPLIT_MARK,
     SPLIT_TAG,
@@ -300,6 +301,34 @@ class Image:
             record = current
         return record
 
+    def keys_between(self, start: bytes, end: bytes, count: int) -> list[bytes]:
+        """The first `count` keys in [`start`, `end`). Raises StorageError, CorruptDataError."""
+        if not self._exists:
+            return []
+        options = ReadOptions()
+        options.set_iterate_upper_bound(end)
+        keys: list[bytes] = []
+        with self._pin(), self._read():
+            iterator = self._db.iter(options)
+            try:
+                iterator.seek(start)
+                while iterator.valid():
+                    keys.append(iterator.key())
+                    if len(keys) == count:
+                        break
+                    iterator.next()
+                iterator.status()
+            finally:
+                del iterator  # a traceback would keep it, and with it the files, open
+        return keys
+
+    def generations(self) -> list[int]:
+        """The generations that have records. Raises StorageError, CorruptDataError."""
+        found: list[int] = []
+        while keys := self.keys_between((found[-1] + 1 if found else 0).to_bytes(4), FIRST_PART, 1):
+            found.append(int.from_bytes(keys[0][:4]))
+        return found
+
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over a snapshot of all records in key order, verifying checksums. Any thread may consume the
         iterator. Raises CorruptDataError."""
@@ -391,18 +420,18 @@ class Image:
             sync_directory(self.path)
         self.update_compactions()
 
-    def drop_generations(self, generations: Sequence[int]) -> None:
-        """Delete the records of generations that the meta record no longer lists. Raises StorageError."""
+    def drop_generations(self, generations: Sequence[int], *, has_rows: bool = False) -> None:
+        """Delete the records and any rows of generations that the meta record no longer lists. Raises StorageError."""
         if not generations:
             return
         gone = {generation.to_bytes(4, "big") for generation in generations}
         self._split = {key: count for key, count in self._split.items() if key[:4] not in gone}
         prefixes = [prefix for generation in generations for prefix in (generation, generation | 1 << 31)]
         # Only the meta record follows the last generation's parts.
-        self._delete_ranges(
-            (each.to_bytes(4, "big"), META_KEY if each == 0xFFFFFFFF else (each + 1).to_bytes(4, "big"))
-            for each in prefixes
-        )
+        ranges = [(each.to_bytes(4), META_KEY if each == 0xFFFFFFFF else (each + 1).to_bytes(4)) for each in prefixes]
+        if has_rows:
+            ranges += [(ROWS_PREFIX + each.to_bytes(4), ROWS_PREFIX + (each + 1).to_bytes(4)) for each in generations]
+        self._delete_ranges(ranges)
 
     def drop_contents(self) -> None:
         """Delete all records, parts and pages, except `DISCARDED` and the meta record. Raises StorageError."""
@@ -477,7 +506,7 @@ class ImageWriter:
         self._split = image.split()
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Set a record, or after all records a page. Raises StorageError."""
+        """Set a record, or after all records a row or a page. Raises StorageError."""
         if key >= FIRST_PART:
             self._write_page(key, value)
             return
@@ -494,8 +523,8 @@ class ImageWriter:
                 raise
 
     def put_all(self, keys: list[bytes], values: list[bytes]) -> None:
-        """Set records. Raises StorageError."""
-        if self._split:
+        """Set records, or rows. Raises StorageError."""
+        if self._split or self._parts is not None:
             for key, value in zip(keys, values, strict=True):
                 self.put(key, value)
             return
@@ -529,7 +558,7 @@ class ImageWriter:
         self._set(key, SPLIT.pack(SPLIT_TAG, count))
 
     def _write_page(self, key: bytes, value: bytes | None) -> None:
-        """Pages go in the last file, so that the files do not overlap."""
+        """Rows and pages go in the last file, so that the files do not overlap."""
         self._meter.add(len(key) + len(value or b""), frees_space=value is None)
         writer = self._parts or self._writer
         try:

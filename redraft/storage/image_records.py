@@ -7,6 +7,7 @@ A key starts with a generation (see `keyspace.image_keys`), which is below 2³¹
 generation, key                                  a record, or 0x40 and its part count (4 bytes)
 generation | 0x80000000, key', 00 00, number     a part; key' escapes 00 as 00 ff, which keeps a key's parts
                                                  adjacent and preserves key order; the number has 4 bytes
+ff ff ff fd, generation, ...                     a row of the key index (`keyspace.spill.rows`)
 ff ff ff fe, number                              a page of a large value (`values.btree`); the number has 8 bytes
 ff ff ff ff ff ff ff ff                          the meta record
 ```
@@ -25,8 +26,10 @@ from rocksdict import Rdict, RdictIter, ReadOptions
 from redraft.errors import CorruptDataError
 
 META_KEY = b"\xff" * 8
-FORMAT = 3
-"""The image format in which values may be stored in pages."""
+FORMAT = 4
+"""The image format with a key index."""
+FORMAT_WITHOUT_KEY_INDEX = 3
+"""The first in which values may be stored in pages."""
 FORMAT_WITHOUT_PAGES = 2
 """The first in which keys are prefixed with their slot."""
 FORMAT_WITHOUT_SLOTS = 1
@@ -40,7 +43,8 @@ DISCARDED = b"\0", SPLIT.pack(SPLIT_TAG, 1)
 """The first record of an image that gave way to a snapshot. Its part is missing, so no version can load the image."""
 WAS_DISCARDED = "the image was outdated, and was discarded to make room for a snapshot"
 FIRST_PART = b"\x80"
-"""Lower bound of the key range for parts, pages and the meta record."""
+"""Lower bound of the key range for parts, rows, pages and the meta record."""
+ROWS_PREFIX = b"\xff\xff\xff\xfd"
 
 
 class ImageMeta(msgspec.Struct, frozen=True, array_like=True):
@@ -91,7 +95,7 @@ def _records(iterator: RdictIter, parts: RdictIter) -> Iterator[tuple[bytes, byt
 
 
 def after_records(iterator: RdictIter) -> Iterator[tuple[bytes, bytes]]:
-    """Iterate over the parts, the pages and the meta record. RocksDB errors are not translated."""
+    """Iterate over the parts, the rows, the pages and the meta record. RocksDB errors are not translated."""
     iterator.seek(FIRST_PART)
     while iterator.valid():
         yield iterator.key(), iterator.value()

@@ -133,6 +133,14 @@ def unpacked_bytes(packed: Packed, value: Value) -> int:
     return fixed + count * (member if count <= LINEAR_MEMBERS else member + index) + copies * len(packed)
 
 
+def is_packable(record: bytes) -> bool:
+    """Whether `from_record` returns a packed collection."""
+    if not record or record[0] & TYPE_MASK not in _PACKED_TAGS or len(record) > MAX_BYTES + DEADLINE_BYTES:
+        return False
+    bare = codec.with_deadline(record, None)
+    return bare[:HEAD_BYTES] in _PACKED_HEADS and len(bare) <= MAX_BYTES
+
+
 def from_record(record: bytes) -> tuple[AnyValue | Packed, int | None]:
     """Like `codec.decode` for a record of the local image, but a small collection stays packed."""
     if record and record[0] & TYPE_MASK in _PACKED_TAGS and len(record) <= MAX_BYTES + DEADLINE_BYTES:

@@ -10,8 +10,8 @@ import random
 import pytest
 
 from redraft.commands import strings
-from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.record_writer import RecordWriter
 from redraft.resp.reply import OK
 from redraft.values import codec
 from support.processes import RedisServer

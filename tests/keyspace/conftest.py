@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 
 from redraft.errors import CorruptDataError
-from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.record_writer import RecordWriter
 from redraft.values import codec
 from support.databases import by_number
 

@@ -104,7 +104,7 @@ def test_a_bucket_is_sorted_once_however_small_the_deletion_batches(monkeypatch:
     database = Database(1)
     keys = [b"%d" % number for number in range(500)]
     database.replace_all(keys, keys)
-    with mock.patch.object(scan_index, "_positions_of", side_effect=scan_index._positions_of) as places_of:
+    with mock.patch.object(scan_index, "positions_of", side_effect=scan_index.positions_of) as places_of:
         for gone in range(10, 500, 10):
             assert slot_transfer.delete_first(database, 0, scan_index.POSITIONS, 10) == 10
             assert {*database.keys_from(b"")} == {*sorted(keys, key=scan_index.scan_position)[gone:]}

@@ -14,8 +14,8 @@ from redraft.keyspace.cache.packing import pack
 from redraft.keyspace.cache.replacement import unload
 from redraft.keyspace.cache.value_cache import NO_LIMIT
 from redraft.keyspace.expiry_index import NEVER_MS
-from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.record_writer import RecordWriter
 from redraft.keyspace.undo_log import KeyspaceUndoLog
 from redraft.values import change_tracking, field_times, hash_view
 from redraft.values.thresholds import DEFAULT

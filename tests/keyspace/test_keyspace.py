@@ -161,10 +161,8 @@ def test_loaded_keys_expire() -> None:
 
 def test_records_of_unused_generations_are_skipped() -> None:
     records = [record(0, b"old", b""), record(1, b"a", b""), record(2, b"b", b"")]
-    garbage: list[int] = []
-    keyspace = Keyspace.load(KeyspaceMeta([1], 3, 1), records, on_garbage=garbage.append)
+    keyspace = Keyspace.load(KeyspaceMeta([1], 3, 1), records)
     assert keys(keyspace) == [[b"a"]]
-    assert garbage == [0, 2]
 
 
 def test_a_duplicate_generation_is_corruption() -> None:

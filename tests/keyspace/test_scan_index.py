@@ -77,7 +77,7 @@ def test_a_scan_returns_existing_keys_in_position_order(seed: int) -> None:
 
 def test_keys_at_one_position_are_returned_together(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scan_index, "PAGE_ALIGNMENT", 1)
-    monkeypatch.setattr(scan_index, "_positions_of", lambda keys: [1 + key[0] % 4 for key in keys])
+    monkeypatch.setattr(scan_index, "positions_of", lambda keys: [1 + key[0] % 4 for key in keys])
     places = ScanIndex(list)
     places.add_all([b"%c" % byte for byte in range(100)])
     assert places.keys_from(0, 1) == ([b"%c" % byte for byte in range(96, -1, -4)], 2)

@@ -16,9 +16,10 @@ from redraft.commands.table import CommandTable
 from redraft.datatypes.all import TABLE
 from redraft.errors import CommandError, CorruptDataError, DiskFullError, StorageError
 from redraft.keyspace.cold.stored_pages import StoredPages
-from redraft.keyspace.flush import Flush, RecordWriter
+from redraft.keyspace.flush import Flush
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.page_flush import PageFlush
+from redraft.keyspace.record_writer import RecordWriter
 from redraft.resp.reply import OK
 from redraft.shard.batch import Batch, Transaction, TransactionStep
 from redraft.shard.entry import EntryHeader, LoggedRun

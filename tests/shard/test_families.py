@@ -18,8 +18,8 @@ from redraft.commands.command import Kind
 from redraft.commands.dump_contents import content_of
 from redraft.datatypes.all import TABLE
 from redraft.errors import CommandError
-from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.record_writer import RecordWriter
 from redraft.rdb import payload
 from redraft.shard.shard import FlushPoint, Outcome
 from support.databases import by_number

@@ -27,8 +27,8 @@ from redraft.commands.table import CommandTable
 from redraft.datatypes.all import TABLE
 from redraft.errors import CommandError
 from redraft.ids import Index
-from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.record_writer import RecordWriter
 from redraft.shard import entry
 from redraft.shard.batch import Transaction
 from redraft.shard.shard import FlushPoint, Outcome

@@ -12,8 +12,8 @@ from redraft.datatypes.all import TABLE
 from redraft.error_codes import NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.ids import Index, NodeId, Term
-from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.record_writer import RecordWriter
 from redraft.raft.errors import EntryTooBigError, NotLeaderError
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange, decode_change, encode_change
 from redraft.raft.messages import ConfState, Entry, EntryKind

@@ -17,6 +17,7 @@ from redraft.commands.scopes import Scope, covers
 from redraft.commands.table import CommandTable
 from redraft.keyspace.database import Database
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.spill.spilled_database import SpilledDatabase
 
 EXEMPT = frozenset(
     {
@@ -35,8 +36,8 @@ EXEMPT = frozenset(
 """The commands that work on keys which clients cannot see: expired ones, and those in other shards' slots."""
 
 _READ_KEY = "__contains__ get peek stored type_name record exists deadline delete_if_expired"
-_READ_KEYS = "get_all get_resident stored_all maybe_stored_all existing"
-_READ_DATABASE = "keys_from keys_by_position keys_in_slot keys_between random_key"
+_READ_KEYS = "get_all get_resident stored_all resident_all existing unexpired volatile_among"
+_READ_DATABASE = "keys_from keys_by_position keys_in_slot keys_between random_key keys_matching maybe_keys_in_range"
 _WRITE_KEY = "put put_silently signal_change touch delete take set_deadline mutable begin_change"
 _WRITE_KEYS = "replace_all"
 
@@ -76,23 +77,29 @@ def _methods(base: type, reads: str, writes: str, scopes_of: Callable[..., list[
     return {name: _checking(getattr(base, name), scopes_of, name in writes.split()) for name in names}
 
 
-def _checking_classes() -> tuple[type, type]:
+def _checking_database(base: type) -> type:
+    return type("CheckedDatabase", (base,), {
+        "__slots__": (),
+        **_methods(base, _READ_KEY, _WRITE_KEY, lambda space, db, args: [(space.number_of(db), args[0])]),
+        **_methods(
+            base, _READ_KEYS, _WRITE_KEYS, lambda space, db, args: [(space.number_of(db), key) for key in args[0]]
+        ),
+        **_methods(base, _READ_DATABASE, "", lambda space, db, args: [(space.number_of(db), None)]),
+        **_methods(base, "memory_bytes", "", lambda *_: []),  # the reply limit measures any keys, and returns none
+    })  # fmt: skip
+
+
+def _checking_classes() -> tuple[type, dict[type, Any]]:
+    """The keyspace's class, and a subclass for each class of databases."""
+
     def database(keyspace: Keyspace, number: int) -> Database:
         found = Keyspace.database(keyspace, number)  # may be new
-        found.__class__ = database_class
+        found.__class__ = classes.get(type(found), type(found))
         return found
 
-    database_class = type("CheckedDatabase", (Database,), {
-        "__slots__": (),
-        **_methods(Database, _READ_KEY, _WRITE_KEY, lambda space, db, args: [(space.number_of(db), args[0])]),
-        **_methods(
-            Database, _READ_KEYS, _WRITE_KEYS, lambda space, db, args: [(space.number_of(db), key) for key in args[0]]
-        ),
-        **_methods(Database, _READ_DATABASE, "", lambda space, db, args: [(space.number_of(db), None)]),
-        **_methods(Database, "memory_bytes", "", lambda *_: []),  # the reply limit measures any keys, and returns none
-    })  # fmt: skip
+    classes: dict[type, Any] = {base: _checking_database(base) for base in (Database, SpilledDatabase)}
     whole = _methods(Keyspace, "", "flush_database swap", lambda space, _, args: [(number, None) for number in args])
-    return type("CheckedKeyspace", (Keyspace,), {"__slots__": (), "database": database, **whole}), database_class
+    return type("CheckedKeyspace", (Keyspace,), {"__slots__": (), "database": database, **whole}), classes
 
 
 _CLASSES = _checking_classes() if isinstance(Database.get, FunctionType) else None
@@ -107,13 +114,13 @@ def _checked(command: Command, handler: Callable[..., Any], violations: list[str
         keyspace, databases = execution.keyspace, list(execution.keyspace.databases.values())
         keyspace.__class__ = _CLASSES[0]
         for database in databases:
-            database.__class__ = _CLASSES[1]
+            database.__class__ = _CLASSES[1].get(type(database), type(database))
         try:
             return handler(context, arguments)
         finally:
             _Execution.current, keyspace.__class__ = None, Keyspace
             for database in (*databases, *keyspace.databases.values()):
-                database.__class__ = Database
+                database.__class__ = SpilledDatabase if isinstance(database, SpilledDatabase) else Database
             if execution.outside:
                 violations.append(f"{argvs[0]!r:.200} {execution.outside[0]}, which is outside its footprint")
 

@@ -10,8 +10,9 @@ from redraft.datatypes.all import TABLE
 from redraft.errors import CommandError
 from redraft.keyspace.cache.value_cache import NO_LIMIT, ValueCache
 from redraft.keyspace.cold.stored_pages import StoredPages, subtrees_of
-from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.record_writer import RecordWriter
+from redraft.keyspace.spill.rows import ROWS_PREFIX
 from redraft.values.btree.store import PAGE_PREFIX, page_key
 from redraft.values.paged import header
 from support.shell import Shell, as_bytes, assert_immutable
@@ -25,7 +26,7 @@ def check_pages(records: Mapping[bytes, bytes]) -> None:
     garbage."""
     stored = StoredPages()
     stored.store.source = records.get
-    headers = [each for key, each in records.items() if key < PAGE_PREFIX and header.is_header(each)]
+    headers = [each for key, each in records.items() if key < ROWS_PREFIX and header.is_header(each)]
     reached = [root for each in headers for root in subtrees_of(header.decode(each, stored.store)[0].trees())]
     for subtree in reached:
         reached += stored.children_of(subtree) if subtree.height else []

@@ -16,9 +16,10 @@ from redraft.commands.internal import ALL_WAITS
 from redraft.commands.table import CommandTable
 from redraft.datatypes.all import TABLE
 from redraft.errors import CommandError
-from redraft.keyspace.flush import Flush, RecordWriter
+from redraft.keyspace.flush import Flush
 from redraft.keyspace.idle_times import IdleTimes
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
+from redraft.keyspace.record_writer import RecordWriter
 from redraft.keyspace.usage import Frequency, KeyspaceUsage
 from redraft.keyspace.waiters import Waiter
 from redraft.resp.encoder import encode

@@ -20,8 +20,9 @@ from redraft.features.search.runtime.indexers import Indexers
 from redraft.features.search.runtime.saved_indexes import restore_indexes
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, Index, NodeId
 from redraft.keyspace.cache.value_cache import NO_LIMIT
-from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.record_writer import RecordWriter
+from redraft.keyspace.spill.rows import ROWS_PREFIX
 from redraft.levels import NEWEST
 from redraft.node.base.jobs import Job
 from redraft.node.lifecycle import begin_to_serve
@@ -35,6 +36,7 @@ from redraft.values import codec
 from redraft.values.btree.store import PAGE_PREFIX, PageStore
 from redraft.values.paged import header
 from support.derived_files import MemoryDerivedFiles
+from support.key_index import check_rows, is_live, list_keys, load_image
 from support.memory_checkpoint import MemoryCheckpoint
 from support.memory_log import MemoryStorage
 from support.newer import commands_of
@@ -85,6 +87,9 @@ class DictStorage:
         """Batch version of `read`."""
         return list(map(self.read, image_keys))
 
+    def list_keys(self, start: bytes, end: bytes, count: int) -> list[bytes]:
+        return list_keys(self.records, start, end, count)
+
     def writer(self) -> DictWriter:
         return DictWriter(self)
 
@@ -113,7 +118,7 @@ class DictStorage:
         records = [
             (key, codec.encode(*header.decode(record, store)) if header.is_header(record) else record)
             for key, record in sorted(self.records.items())
-            if key < PAGE_PREFIX
+            if key < ROWS_PREFIX
         ]
 
         def compute() -> ImageDigest:
@@ -157,9 +162,7 @@ class DictStorage:
         if self.point is None:
             return Keyspace(), AppliedPoint()
         self.loaded_stamp = self.point.stamp
-        return Keyspace.load(
-            self.point.keyspace, sorted(self.records.items()), cache_bytes=cache_bytes
-        ), self.point.applied
+        return load_image(self.point.keyspace, self.records, cache_bytes), self.point.applied
 
 
 class DictWriter(RecordWriter):
@@ -191,8 +194,10 @@ class DictWriter(RecordWriter):
             else:
                 self._storage.records[key] = value
         named = {*point.keyspace.prefixes(), PAGE_PREFIX}
-        for key in [key for key in self._storage.records if key[:4] not in named]:
+        for key in [key for key in self._storage.records if not is_live(key, named)]:
             del self._storage.records[key]
+        if point.keyspace.key_index is not None:
+            check_rows(point.keyspace, self._storage.records)
         self._storage.point = point
 
     def abort(self) -> None:

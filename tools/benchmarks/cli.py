@@ -24,6 +24,7 @@ SUBCOMMANDS = {
     "forwarding": "CPU cost of a forwarded command, compared with a local one",
     "heavy": "expensive commands on large collections",
     "cold": "more data than the value cache: random GETs, memory, load and restart time",
+    "keys": "more keys than fit in memory, compared with Kvrocks: CPU per key, GETs, memory and restart time",
     "large-values": "memory, bytes written and cold reads for collections of a million elements",
     "search": "JSON throughput compared with Kvrocks; selective and vector queries; writes beside searches",
     "filters": "CPU cost of BF.ADD and BF.EXISTS, compared with SADD and SISMEMBER",

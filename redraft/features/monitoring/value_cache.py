@@ -24,6 +24,16 @@ def cold_values(node: Node) -> ColdValues:
     return ColdValues(sum([each.footprint.cold_values for each in databases]), cold_bytes)
 
 
+def spilled_keys(node: Node) -> int:
+    """The number of keys that are only on disk."""
+    return sum([database.spilled for database in node.memory.value_cache.keys.databases()])
+
+
+def unindexed_shards(node: Node) -> int:
+    """The number of replicas with keys that a restart would load in full."""
+    return len({database.cold_store for database in node.memory.value_cache.keys.unindexed})
+
+
 def hits(node: Node) -> int:
     """The number of lookups that found their value in memory."""
     return max(0, node.memory.value_cache.lookups - node.memory.value_cache.misses)
@@ -46,6 +56,11 @@ def info_fields(node: Node, cold: ColdValues) -> dict[str, int | str]:
         "value_cache_misses": cache.misses,
         "value_cache_hit_rate": memory_fields.DERIVED,
         "value_cache_unloads": cache.unloads,
+        "key_cache_limit_bytes": cache.keys.limit_bytes,
+        "key_cache_resident_bytes": cache.keys.resident_bytes,
+        "key_cache_spilled_keys": spilled_keys(node),
+        "key_cache_spills": cache.keys.spills,
+        "key_cache_unindexed_shards": unindexed_shards(node),
         "paged_bytes": cache.paged_bytes,
         "paged_resident_bytes": cache.pages.size_bytes,
         "page_reads": cache.pages.reads,

@@ -7,8 +7,10 @@ from typing import Protocol
 
 from redraft.keyspace.cold.marker import ChangeSet, Stored
 from redraft.keyspace.cold.store import ColdDatabase, ColdStore
+from redraft.keyspace.deadlines import Deadlines
 from redraft.keyspace.footprint import Footprint
 from redraft.keyspace.lazy_free import LazyFreeQueue
+from redraft.keyspace.stored_index import StoredIndex
 from redraft.values.value import AnyValue
 
 
@@ -17,6 +19,9 @@ class CachedDatabase(ColdDatabase, Protocol):
 
     segments: list[dict[bytes, Stored]]
     size: int
+    spilled: int
+    deadlines: Deadlines
+    stored_index: StoredIndex | None
     footprint: Footprint
     changes: int
     dirty: set[bytes]

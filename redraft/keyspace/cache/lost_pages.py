@@ -1,7 +1,8 @@
 """Treats an unreadable page like an unreadable cold value (`cold.lost_values`).
 
 A command may have changed the value before it needed the page. So the whole value is withdrawn: either the replica is
-repaired from another, or the value is lost.
+repaired from another, or the value is lost. `NO_GENERATION` is reported for a page that only a snapshot has, or a value
+that speculation has put under another key.
 """
 
 from __future__ import annotations
@@ -11,13 +12,10 @@ from typing import cast
 from redraft.keyspace.cache.interfaces import CachedKeyspace
 from redraft.keyspace.cache.paging import replace
 from redraft.keyspace.cold.marker import marker_of
-from redraft.keyspace.cold.store import ColdReadError
+from redraft.keyspace.cold.store import NO_GENERATION, ColdReadError
 from redraft.keyspace.segments import segment_of
 from redraft.values.btree.paged import Paged
 from redraft.values.value import Value
-
-NO_GENERATION = -1
-"""Reported for a page that only a snapshot has, or a value that speculation has put under another key."""
 
 
 def on_unreadable(keyspace: CachedKeyspace, number: int, reason: str) -> ColdReadError:

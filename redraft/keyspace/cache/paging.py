@@ -28,7 +28,7 @@ def convert_resized(database: CachedDatabase) -> None:
     footprint, converted_bytes = database.footprint, 0
     while footprint.resized and converted_bytes < STEP_BYTES:
         key = footprint.resized.popitem()[0]
-        value = database.stored(key)
+        value = database.resident(key)
         if value is None or isinstance(value, Cold) or type(value) is Packed:
             continue
         size = value_bytes(value)

@@ -3,12 +3,15 @@
 Invariant: if a key is cold, its staged record has its current payload. A key is reserved only while cold, and after a
 change it cannot become cold again until a flush completes. At that moment all records and reservations of keys that are
 not cold are dropped. A keyspace from a snapshot has its own `ColdStore`, and so starts with nothing staged.
+
+The record of a key that may be spilled is staged too, and is empty if the key is missing. Its deadline is current as
+well, because a key loses its staged record when it spills, and at the end of each flush while it is not in memory.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Sequence
 
 from redraft.keyspace.cache.interfaces import CachedDatabase
 from redraft.keyspace.cold.marker import Cold
@@ -19,14 +22,20 @@ RECORD_OVERHEAD_BYTES = 1024
 """Charged for each record, so that a limit on bytes also limits their number."""
 
 
-def cold_among(database: CachedDatabase, keys: Iterable[bytes]) -> list[ColdKey]:
-    """Those of `keys` whose values are cold."""
+def cold_among(
+    database: CachedDatabase, keys: Sequence[bytes], named_keys: Sequence[bytes] | None = None
+) -> list[ColdKey]:
+    """Those of `keys` whose values are cold, and those of `named_keys` (by default the same) that may be spilled."""
     segments = database.segments
-    return [
+    found = [
         ColdKey(database, key, stored.counted_bytes + RECORD_OVERHEAD_BYTES)
         for key in keys
         if type(stored := segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)) is Cold
     ]
+    if database.spilled:
+        size = max(0, database.footprint.spilled_value_bytes) // database.spilled + RECORD_OVERHEAD_BYTES
+        found += [ColdKey(database, key, size) for key in database.unknown_among(named_keys or keys)]
+    return found
 
 
 class Staging:
@@ -41,7 +50,7 @@ class Staging:
         """Register a read that is about to start. Returns the key's reservation, which may be an earlier one, or None
         if the key is no longer cold."""
         database = cold.database
-        if type(database.stored(cold.key)) is not Cold:
+        if type(database.resident(cold.key)) is not Cold and not database.unknown_among([cold.key]):
             return None
         return database.cold_store.staged.setdefault((database.generation, cold.key), cold)
 

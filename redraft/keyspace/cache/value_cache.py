@@ -12,14 +12,16 @@ from typing import Protocol
 from redraft.errors import CorruptDataError
 from redraft.keyspace import idempotency
 from redraft.keyspace.cache.interfaces import CachedDatabase, CachedKeyspace
+from redraft.keyspace.cache.key_totals import KeyTotals
 from redraft.keyspace.cache.lost_pages import on_unreadable
 from redraft.keyspace.cache.packing import TICK_BYTES, DecodedCollections, pack_new
 from redraft.keyspace.cache.paging import convert_resized
 from redraft.keyspace.cache.recency import Recency
 from redraft.keyspace.cache.replacement import PROBATION_DIVISOR, Replacement
+from redraft.keyspace.cold.lost_values import is_loss_record
 from redraft.keyspace.cold.marker import Cold, Stored
 from redraft.keyspace.cold.read_latency import ReadLatency
-from redraft.keyspace.cold.store import BatchSource
+from redraft.keyspace.cold.store import BatchSource, RangeSource
 from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK
 from redraft.keyspace.sizes import VALUE_BYTES
 from redraft.values.btree.cache import MAX_LIVE_BYTES, PageCache
@@ -76,6 +78,7 @@ class ValueCache:
         self.cold_databases: set[CachedDatabase] = set()
         """The databases that had cold values at the last `trim`. Always the same object."""
         self.pages = PageCache()
+        self.keys = KeyTotals()
         self.converts = False
         """Whether values may be converted to and from pages. Until then, those that need it are only noted."""
         self.latency = ReadLatency()
@@ -105,6 +108,7 @@ class ValueCache:
         source: Callable[[bytes], bytes | None],
         flush: Callable[[], None],
         batch_source: BatchSource | None = None,
+        range_source: RangeSource | None = None,
     ) -> None:
         """Manage a keyspace. `source` reads a record from its image, and `flush` requests a flush."""
         self.request_trim()
@@ -112,6 +116,7 @@ class ValueCache:
         keyspace.attach(self)
         keyspace.cold_store.source = source
         keyspace.cold_store.batch_source, keyspace.cold_store.latency = batch_source, self.latency
+        keyspace.cold_store.range_source = range_source
         pages = keyspace.cold_store.pages.store
         pages.source, pages.on_unreadable = source, partial(on_unreadable, keyspace)
         for database in keyspace.parts():
@@ -123,7 +128,7 @@ class ValueCache:
         """Manage a keyspace that was loaded from disk instead of `old`, if that was managed."""
         self.request_trim()
         if (flush := self._keyspaces.pop(old, None)) is not None:
-            self.add(new, old.cold_store.source, flush, old.cold_store.batch_source)
+            self.add(new, old.cold_store.source, flush, old.cold_store.batch_source, old.cold_store.range_source)
             old.cold_store.pages.store.on_unreadable = as_corruption  # ends a reference cycle
         if self._replacement is not None:
             self._replacement.restart()
@@ -170,6 +175,20 @@ class ValueCache:
         value = from_record(database.cold_store.read(database.generation, key))[0]
         return self._install(database, key, value, size)
 
+    def load_record(self, database: CachedDatabase, key: bytes, record: bytes, size: int) -> None:
+        """Make a cold value of `size` bytes resident from a record that was just read, unless it is lost."""
+        if not is_loss_record(record):
+            self._install(database, key, from_record(record)[0], size)
+
+    def bypasses(self, key: bytes) -> bool:
+        """Whether a string that was read with its spilled key stays on disk, in which case the lookup is counted. As in
+        `_load_all`, a full cache takes it only at its second miss."""
+        if self.recency is None or self.keys.fits or self.recency.record_miss(key):
+            return False
+        self.lookups += 1
+        self.misses += 1
+        return True
+
     def get_all(self, database: CachedDatabase, keys: list[bytes], now_ms: int) -> list[AnyValue | None]:
         """`Database.get_all` for a database with cold values, which are read with one call."""
         segments = database.segments
@@ -213,7 +232,7 @@ class ValueCache:
     def _install(self, database: CachedDatabase, key: bytes, value: AnyValue | Packed, size: int) -> AnyValue | Packed:
         self.request_trim()
         database.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key] = value
-        database.footprint.on_loaded(value, size)
+        database.footprint.on_loaded(value, size, keeps_size=database.stored_index is not None)
         if size > self.pages.paged_value_bytes:
             database.footprint.resized[key] = None
         self.misses += 1
@@ -250,22 +269,19 @@ class ValueCache:
         if self._unmeasured_bytes >= LOGGED_BYTES_PER_VALUE * MEASURED_PER_STEP:
             count, self._unmeasured_bytes = divmod(self._unmeasured_bytes, LOGGED_BYTES_PER_VALUE)
             for database in keyspace.databases.values():
-                database.footprint.count(count, database.stored)
+                database.footprint.count(count, database.resident)
         if is_due:
             self._logged_bytes = 0
             self.changed.update(self._estimated)
             for database in [*self._sizes, *self.changed]:
                 if database.footprint.uncounted:
-                    database.footprint.count_large(database.stored)
+                    database.footprint.count_large(database.resident)
                     self.changed[database] = None
             self.trim()
 
     def on_flushed(self) -> None:
         """Note that a flush has completed, so that its values can be unloaded."""
         self.request_trim()
-        for keyspace in self._keyspaces:
-            if keyspace.cold_store.staged:
-                keyspace.cold_store.drop_outdated()
         if self._replacement is not None:
             self._replacement.on_changed()
             self._replacement.awaits_flush = False
@@ -278,7 +294,7 @@ class ValueCache:
         while self._estimated:
             database, _ = self._estimated.popitem()
             if database.footprint.uncounted:
-                database.footprint.count(MEASURED_PER_TICK, database.stored)
+                database.footprint.count(MEASURED_PER_TICK, database.resident)
             self.changed[database] = None
         if self.needs_trim():
             self.request_trim()
@@ -363,6 +379,7 @@ class ValueCache:
             (self.cold_databases.add if values < database.size else self.cold_databases.discard)(database)
             self._bytes += size - old_bytes
             self._values += values - old_values
+            self.keys.measure(database)
 
     # Inspection.
 
@@ -370,6 +387,10 @@ class ValueCache:
     def resident_bytes(self) -> int:
         """The memory of the values that are not cold, as of the last `trim`."""
         return self._bytes + self._decoded.size_bytes + self.pages.size_bytes
+
+    def limit_for_spilling(self) -> int:
+        """The highest budget at which enough values are cold for the keys to stay within their limit."""
+        return self.keys.value_limit_bytes(self._bytes, self._values) + self.resident_bytes - self._bytes
 
     @property
     def paged_bytes(self) -> int:
@@ -379,7 +400,7 @@ class ValueCache:
     def has_paged_string(self, min_bytes: int) -> bool:
         """Whether any paged string is larger than this."""
         return any(
-            size > min_bytes and issubclass(type(database.stored(key)), PagedString)
+            size > min_bytes and issubclass(type(database.resident(key)), PagedString)
             for database in self._paged
             for key, size in database.footprint.paged.items()
         )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 import msgspec
@@ -12,10 +12,14 @@ from redraft.keyspace.cold.lost_values import RETRY, ReadFailures, is_loss_recor
 from redraft.keyspace.cold.marker import Cold, Stored
 from redraft.keyspace.cold.read_latency import ReadLatency
 from redraft.keyspace.cold.stored_pages import StoredPages
-from redraft.keyspace.image_keys import image_key
+from redraft.keyspace.image_keys import image_key, image_keys
 
 BatchSource = Callable[[list[bytes]], list[bytes | None]]
 """Returns the records under image keys, in any thread. Raises StorageError."""
+RangeSource = Callable[[bytes, bytes, int], list[bytes]]
+"""Returns the first so many image keys in a half-open range. Raises StorageError."""
+NO_GENERATION = -1
+"""Reported for unreadable data that is no key's own value."""
 
 
 class ColdReadError(UncatchableError):
@@ -32,12 +36,15 @@ class ColdDatabase(Protocol):
     generation: int
     cold_store: ColdStore
 
-    def stored(self, key: bytes) -> Stored | None:
-        """The key's value in its current state, or None."""
+    def resident(self, key: bytes) -> Stored | None:
+        """The key's value in its current state, or None unless the key is in memory."""
+
+    def unknown_among(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Those of `keys` that may be spilled, and were not looked up recently."""
 
 
 class ColdKey(msgspec.Struct, eq=False):
-    """A cold key, and its record once that is staged."""
+    """A key that is cold or may be spilled, and its record once that is staged."""
 
     database: ColdDatabase
     key: bytes
@@ -45,7 +52,7 @@ class ColdKey(msgspec.Struct, eq=False):
     """The estimated cost of staging it."""
     is_read: bool = False
     record: bytes | None = None
-    """None until it is read, and if it is unreadable."""
+    """None until it is read, and if it is unreadable. Empty if it is missing."""
 
     def is_staged(self) -> bool:
         """Whether a read of this key has completed, even if it failed."""
@@ -56,12 +63,15 @@ class ColdKey(msgspec.Struct, eq=False):
 class ColdStore:
     """Reads the records of one keyspace's cold keys."""
 
-    __slots__ = ("batch_source", "failures", "has_slots", "latency", "pages", "source", "staged", "withdrawn")
+    __slots__ = (
+        "batch_source", "failures", "has_slots", "latency", "pages", "range_source", "source", "staged", "withdrawn",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self.source: Callable[[bytes], bytes | None] = lambda _: None
         """Returns the record under an image key. Raises StorageError."""
         self.batch_source: BatchSource | None = None
+        self.range_source: RangeSource | None = None
         self.latency = ReadLatency()
         self.staged: dict[tuple[int, bytes], ColdKey] = {}
         """Records that were or are being read ahead, by generation and key (`cache.staging`)."""
@@ -117,11 +127,12 @@ class ColdStore:
         return record
 
     def read_all(self, generation: int, keys: list[bytes]) -> list[bytes | None]:
-        """Read the records of cold keys from the image, in any thread. An unreadable one is None; `read` tells why."""
-        has_slots = self.has_slots
-        image_keys = [image_key(generation, key, has_slots=has_slots) for key in keys]
+        """Read the records of keys from the image, in any thread. A missing one is empty. An unreadable one is None;
+        `read` or `find` tells why."""
+        names = image_keys(generation, keys, has_slots=self.has_slots)
         try:
-            return list(map(self.source, image_keys)) if self.batch_source is None else self.batch_source(image_keys)
+            records = map(self.source, names) if self.batch_source is None else self.batch_source(names)
+            return [record or b"" for record in records]
         except StorageError:
             return [self.read_all(generation, [key])[0] for key in keys] if len(keys) > 1 else [None]
 
@@ -143,4 +154,38 @@ class ColdStore:
 
     def drop_outdated(self) -> None:
         """Drop the staged records that a completed flush may have outdated."""
-        self.staged = {name: each for name, each in self.staged.items() if type(each.database.stored(each.key)) is Cold}
+        staged = self.staged.items()
+        self.staged = {name: each for name, each in staged if type(each.database.resident(each.key)) is Cold}
+
+    # Spilled keys. These methods raise ColdReadError, StorageError.
+
+    def find(self, generation: int, key: bytes) -> bytes:
+        """The record of a key that may be spilled; empty if there is none."""
+        if self.staged and (staged := self.staged.get((generation, key))) is not None and staged.record is not None:
+            return staged.record
+        began = self.latency.mark()
+        record = self.read_row(image_key(generation, key, has_slots=True)) or b""
+        self.latency.record(self.latency.disk_ns(began), 1, len(record))
+        return record
+
+    def read_row(self, name: bytes) -> bytes | None:
+        """What the image has under an image key, or None."""
+        try:
+            return self.source(name)
+        except CorruptDataError as error:
+            reason = str(error)
+        raise self.on_keys_unreadable(reason)
+
+    def list_rows(self, start: bytes, end: bytes, count: int) -> list[bytes]:
+        """The first `count` image keys in [`start`, `end`)."""
+        assert self.range_source is not None
+        try:
+            return self.range_source(start, end, count) if start < end else []
+        except CorruptDataError as error:
+            reason = str(error)
+        raise self.on_keys_unreadable(reason)
+
+    def on_keys_unreadable(self, reason: str) -> ColdReadError:
+        """Report that it is unknown which keys exist, and return the error for the command. The replica halts."""
+        self.failures.report(NO_GENERATION, b"", reason)
+        return ColdReadError(b"", is_lost=False)

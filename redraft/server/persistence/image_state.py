@@ -14,17 +14,24 @@ import msgspec
 from msgspec import structs
 
 from redraft.errors import CorruptDataError
+from redraft.keyspace.cold.lost_values import is_loss_record
 from redraft.keyspace.keyspace import KeyspaceMeta
 from redraft.keyspace.transactions import EMPTY_LEDGER, Ledger
 from redraft.node.replica.flush.storage import ImageDigest
 from redraft.raft.messages import SnapshotMeta
 from redraft.shard.shard import FlushPoint
 from redraft.storage.image import Image
-from redraft.storage.image_records import FORMAT, FORMAT_WITHOUT_PAGES, FORMAT_WITHOUT_SLOTS, ImageMeta
+from redraft.storage.image_records import (
+    FORMAT,
+    FORMAT_WITHOUT_KEY_INDEX,
+    FORMAT_WITHOUT_PAGES,
+    FORMAT_WITHOUT_SLOTS,
+    ImageMeta,
+)
 from redraft.storage.scrub import RecordCheck
 from redraft.values import codec
 from redraft.values.btree.store import PageSource, PageStore, scanning_store
-from redraft.values.packed import canonical
+from redraft.values.packed import canonical, from_untrusted
 from redraft.values.paged import header
 
 YIELD_EVERY = 500
@@ -39,7 +46,12 @@ _decode_point = msgspec.msgpack.Decoder(FlushPoint).decode
 def meta_of(point: FlushPoint) -> ImageMeta:
     """Encode a flush point as a meta record."""
     keyspace = point.keyspace
-    form = FORMAT if keyspace.has_pages else FORMAT_WITHOUT_PAGES if keyspace.has_slots else FORMAT_WITHOUT_SLOTS
+    if keyspace.key_index is not None:
+        form = FORMAT
+    elif keyspace.has_pages:
+        form = FORMAT_WITHOUT_KEY_INDEX
+    else:
+        form = FORMAT_WITHOUT_PAGES if keyspace.has_slots else FORMAT_WITHOUT_SLOTS
     return ImageMeta(form, point.applied.index, msgspec.msgpack.encode(point))
 
 
@@ -102,6 +114,15 @@ def with_verified_pages(
         yield key, record
 
 
+def validate_records(image: Image, point: FlushPoint) -> None:
+    """Decode every live record of an image from another node, in a worker thread. Raises CorruptDataError."""
+    live = point.keyspace.prefixes()
+    with closing(image.verify()) as records:
+        for key, record in records:
+            if key[:4] in live and not (header.is_header(record) or is_loss_record(record)):
+                from_untrusted(record)
+
+
 def page_verification(point: FlushPoint, read_page: PageSource) -> RecordCheck:
     """A function that reads the pages of a record, if it has any, in steps.
 
@@ -113,12 +134,17 @@ def page_verification(point: FlushPoint, read_page: PageSource) -> RecordCheck:
     )
 
 
+def verify_records(image: Image) -> None:
+    """Read all records, rows and pages. Slow. Raises CorruptDataError, StorageError."""
+    meta = image.meta()
+    with closing(image.verify()) as records:
+        deque(with_verified_pages(point_of(image.path, meta), records, image.get) if meta else records, maxlen=0)
+
+
 def is_intact(image: Image) -> bool:
-    """Whether all records and pages are readable. Slow. Raises StorageError for failures other than corruption."""
+    """Whether `verify_records` finds no corruption. Raises StorageError for other failures."""
     try:
-        meta = image.meta()
-        with closing(image.verify()) as records:
-            deque(with_verified_pages(point_of(image.path, meta), records, image.get) if meta else records, maxlen=0)
+        verify_records(image)
     except CorruptDataError:
         return False
     return True

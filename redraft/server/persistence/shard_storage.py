@@ -19,7 +19,9 @@ from msgspec import structs
 from redraft.errors import CorruptDataError, DiskFullError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
 from redraft.keyspace.cache.value_cache import NO_LIMIT
-from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
+from redraft.keyspace.spill.indexing import pinned_records
+from redraft.keyspace.stored_index import is_complete
 from redraft.node.replica.flush.storage import ImageDigest, ImageWriter, ShardStorage
 from redraft.raft.messages import NON_MEMBER, ConfState, SnapshotMeta
 from redraft.server.persistence.checkpoint import DiskCheckpoint
@@ -28,7 +30,9 @@ from redraft.server.persistence.image_state import (
     meta_of,
     point_of,
     point_of_snapshot,
+    validate_records,
     verify_checkpoint,
+    verify_records,
     with_verified_pages,
 )
 from redraft.server.persistence.replacement import (
@@ -92,14 +96,20 @@ class DiskShardStorage:
             try:
                 return self.image.get(image_key)
             except StorageError as error:
-                if is_corruption(error):
-                    raise CorruptDataError(str(error)) from None
-                raise
+                raise _as_corruption(error) from None
 
     def read_all(self, image_keys: list[bytes]) -> list[bytes | None]:
         """Batch version of `read`, for any thread. Raises StorageError."""
         with self._replacing:
             return self.image.get_all(image_keys)
+
+    def list_keys(self, start: bytes, end: bytes, count: int) -> list[bytes]:
+        """The first `count` image keys in [`start`, `end`). Raises StorageError."""
+        with self._replacing:
+            try:
+                return self.image.keys_between(start, end, count)
+            except StorageError as error:
+                raise _as_corruption(error) from None
 
     def writer(self) -> ImageWriter:
         """Return a writer for the next flush."""
@@ -313,23 +323,16 @@ class DiskShardStorage:
                     return SnapshotMeta(applied.index, applied.term, applied.conf)
 
     def prepare(self, meta: SnapshotMeta, *, cache_bytes: int = NO_LIMIT) -> None:
-        """Load a fully received, durable snapshot into memory. Slow; may run in any thread. Raises StorageError."""
+        """Validate and load a fully received, durable snapshot. Slow; may run in any thread. Raises StorageError."""
         with translated(f"receiving a snapshot in {self.incoming}"):
             sync_directory(self.incoming)
         image = Image(self.incoming)
         try:
             point = point_of_snapshot(image, meta)
-            live = point.keyspace.prefixes()
-            generations = set(point.keyspace.image_generations())
-
-            def live_records() -> Iterator[tuple[bytes, bytes]]:
-                for key, record in image.items():
-                    if key[:4] in live:
-                        yield key, record
-                    else:
-                        generations.add(int.from_bytes(key[:4]))
-
-            records = with_verified_pages(point, live_records(), image.get)
+            generations = {*point.keyspace.image_generations(), *image.generations()}
+            if is_complete(point.keyspace.key_index):
+                validate_records(image, point)
+            records = with_verified_pages(point, _records_to_load(image, point.keyspace), image.get)
             with gc_suspended():
                 keyspace = Keyspace.load(point.keyspace, records, cache_bytes=cache_bytes, validates=True)
         finally:
@@ -391,11 +394,15 @@ class DiskShardStorage:
         return str(kept)
 
     def load_at_startup(self, progress: Callable[[int], None], *, cache_bytes: int) -> tuple[Keyspace, AppliedPoint]:
-        """Like `load`, but an unreadable image that other replicas can replace yields no keys and sets `load_error`."""
+        """Like `load`, but an unreadable image that other replicas can replace yields no keys and sets `load_error`.
+        An image that was found corrupt is read in full."""
         if read_losses(self.image.path):
             raise CorruptDataError(f"the image {self.image.path} has lost values, and its rebuild was interrupted")
         try:
-            return self.load(progress, cache_bytes=cache_bytes)
+            loaded = self.load(progress, cache_bytes=cache_bytes)
+            if loaded[0].has_spilled_keys() and (self.image.path / CORRUPT_MARKER).exists():
+                verify_records(self.image)
+            return loaded
         except CorruptDataError as error:
             meta, log = self.image.meta(), self._store.group(self._group)
             if meta is None:
@@ -410,7 +417,7 @@ class DiskShardStorage:
             self.load_error = str(error)
         self.image.close()  # the failed scan has left it pinned
         self.image.reopen()
-        return Keyspace.load(point.keyspace, ()), point.applied
+        return Keyspace.load(point.keyspace.without_key_index(), ()), point.applied
 
     def clear(self) -> None:
         """Delete the image and the log. Raises StorageError.
@@ -450,11 +457,9 @@ class DiskShardStorage:
                 f"the image of shard {self._group} is at entry {point.applied.index}, but its log ends at entry "
                 f"{log.last_index()}: log files are missing"
             )
-        garbage: list[int] = []
-        keyspace = Keyspace.load(
-            point.keyspace, self.image.items(), progress, on_garbage=garbage.append, cache_bytes=cache_bytes
-        )
-        self._generations = {*point.keyspace.image_generations(), *garbage}
+        records = _records_to_load(self.image, point.keyspace)
+        keyspace = Keyspace.load(point.keyspace, records, progress, cache_bytes=cache_bytes)
+        self._generations = {*point.keyspace.image_generations(), *self.image.generations()}
         self.loaded_stamp = point.stamp
         # Ignore the position of an image written as a non-member: the start of the log has the membership.
         return keyspace, AppliedPoint() if point.applied.conf.is_unknown else point.applied
@@ -473,7 +478,8 @@ class DiskShardStorage:
             writer.finish(meta_of(point))
             self._remove_new_image()
             with suppress(DiskFullError):  # the flush is durable, and the next one tries again
-                self.image.drop_generations(sorted(self._generations - generations))
+                has_rows = point.keyspace.key_index is not None
+                self.image.drop_generations(sorted(self._generations - generations), has_rows=has_rows)
                 self._generations = generations
             self._flushes += 1
 
@@ -506,6 +512,18 @@ class DiskShardStorage:
             self.image.reopen()
             self.image.open_for_writing()
         self._generations = point.keyspace.image_generations()
+
+
+def _as_corruption(error: StorageError) -> StorageError:
+    """A failed read's error, as a CorruptDataError if the data is lost."""
+    return CorruptDataError(str(error)) if is_corruption(error) else error
+
+
+def _records_to_load(image: Image, keyspace: KeyspaceMeta) -> Iterator[tuple[bytes, bytes]]:
+    """The records without which a node cannot serve an image."""
+    if keyspace.key_index is None or not is_complete(keyspace.key_index):
+        return image.items()
+    return pinned_records(keyspace.key_index, image.get, image.keys_between)
 
 
 def shard_groups(identity: NodeIdentity) -> list[GroupId]:

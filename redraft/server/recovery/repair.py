@@ -34,7 +34,7 @@ from redraft.errors import CorruptDataError, StorageError
 from redraft.ids import METADATA_GROUP, NO_NODE, GroupId, Index, NodeId, Term
 from redraft.node.peers.amnesia import without_former_groups
 from redraft.raft.messages import Entry, EntryKind, HardState, Position, SnapshotMeta
-from redraft.server.persistence.image_state import point_of
+from redraft.server.persistence.image_state import point_of, verify_records
 from redraft.server.persistence.shard_storage import DiskShardStorage, shard_groups
 from redraft.server.recovery.repair_image import SalvagedImage
 from redraft.server.recovery.repair_log import (
@@ -241,4 +241,5 @@ def verify_directory(path: Path) -> None:
         stack.callback(store.close)
         for group in shard_groups(directory.identity):
             with closing(Image(directory.image_path(group))) as image:
-                DiskShardStorage(image, store, group).load(cache_bytes=0)
+                if DiskShardStorage(image, store, group).load(cache_bytes=0)[0].has_spilled_keys():
+                    verify_records(image)

@@ -23,14 +23,17 @@ from msgspec.structs import replace
 
 from redraft.errors import CorruptDataError, StorageError
 from redraft.ids import Index
+from redraft.keyspace import idempotency
 from redraft.keyspace.cold.lost_values import is_loss_record
+from redraft.keyspace.image_keys import prefix_of
 from redraft.keyspace.keyspace import KeyspaceMeta
+from redraft.keyspace.spill.rebuild import IndexBuilder
 from redraft.server.persistence.image_state import point_of, with_verified_pages
 from redraft.server.persistence.shard_storage import DiskShardStorage
 from redraft.server.recovery.repair_pages import PageSalvage
 from redraft.shard.shard import FlushPoint
 from redraft.storage.image_reader import ImageReader
-from redraft.storage.image_records import FIRST_PART, PART_BYTES, WAS_DISCARDED, decode_meta
+from redraft.storage.image_records import FIRST_PART, PART_BYTES, ROWS_PREFIX, WAS_DISCARDED, decode_meta
 from redraft.storage.loss_journal import read_losses
 from redraft.storage.sst.file_order import FileOrder, order_files
 from redraft.storage.sst.merged import Doubt, MergedImage, Record
@@ -225,8 +228,34 @@ def copy_image(
     for number, page in pages.kept_pages():
         writer.put(page_key(number), page)
     point = replace(point, stamp="")  # the saved indexes may have other documents
-    writer.finish(replace(point, keyspace=replace(point.keyspace, has_pages=True)) if pages.whole else point)
+    keyspace = replace(point.keyspace.without_key_index(), has_pages=point.keyspace.has_pages or bool(pages.whole))
+    writer.finish(replace(point, keyspace=keyspace))
+    if point.keyspace.key_index is not None or (source.lacks_meta and _has_rows(source)):
+        _add_key_index(storage, replace(point, keyspace=keyspace))
     return keys, lost
+
+
+def _has_rows(source: ImageSource) -> bool:
+    return any(record.key.startswith(ROWS_PREFIX) for record in source.pages())
+
+
+def _add_key_index(storage: DiskShardStorage, point: FlushPoint) -> None:
+    """Index the new image, since its keys may not fit in memory. Raises StorageError."""
+    generations = {
+        prefix_of(each, has_slots=True): each for each in (*point.keyspace.generations, idempotency.GENERATION)
+    }
+    builder = IndexBuilder(storage.read)
+
+    def flush(keyspace: KeyspaceMeta) -> None:
+        writer = storage.writer()
+        builder.write(writer)
+        writer.finish(replace(point, keyspace=keyspace))
+
+    for key, record in storage.image.items():
+        builder.add(generations[key[:4]], key, record)
+        if builder.is_full:
+            flush(point.keyspace)
+    flush(replace(point.keyspace, key_index=builder.summaries()))
 
 
 def _rejection(record: Record, max_doubt: Doubt, pages: PageSalvage) -> str:

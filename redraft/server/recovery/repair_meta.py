@@ -62,9 +62,9 @@ def database_limit(argv: list[bytes]) -> int:
 
 def with_databases(keyspace: KeyspaceMeta, limit: int) -> KeyspaceMeta:
     """The metadata after `Keyspace.set_limit`."""
-    empty = Keyspace.load(keyspace, ())
+    empty = Keyspace.load(keyspace.without_key_index(), ())
     empty.set_limit(limit)
-    return empty.meta()
+    return structs.replace(empty.meta(), key_index=keyspace.key_index)
 
 
 def databases_needed(log: Iterable[Entry]) -> int:

@@ -66,7 +66,7 @@ class ReplayFilter:
         if record.value is None:
             database.dropped.add(record.key)
             self._has_doubts = True
-        elif record.doubt or self._has_doubts:
+        elif record.doubt or (self._has_doubts and self._source.doubt_of_absent(record.key)):
             database.doubts[record.key], self._has_doubts = record.doubt, True
             if self._source.lacks_meta and record.table not in self._source.before_log:
                 database.ahead.add(record.key)

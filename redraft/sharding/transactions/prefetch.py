@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from itertools import chain
 
 from redraft.commands.table import CommandTable
-from redraft.commands.value_keys import value_keys
+from redraft.commands.value_keys import named_keys, value_keys
 from redraft.keyspace.cache.staging import cold_among
 from redraft.keyspace.cold.store import ColdKey
 from redraft.keyspace.keyspace import Keyspace
@@ -26,10 +26,13 @@ def operation_keys(node: NodeResources[ShardContext], operation: Operation) -> I
     """The keys of an operation that are cold on this node."""
     for number, argv in operation.calls():
         command = command_of(node.table, argv)
-        for key in () if command is None else value_keys(command, argv):
+        if command is None:
+            continue
+        read = dict.fromkeys(value_keys(command, argv))
+        for key in named_keys(command, argv) if node.memory.value_cache.keys.spilled else read:
             index = node.slot_map.shard_indexes[key_slot(key)]
             if 0 <= index < len(node.shards) and (database := node.shards[index].shard.keyspace.databases.get(number)):
-                yield from cold_among(database, [key])
+                yield from cold_among(database, [key] if key in read else (), [key])
 
 
 def message_keys(keyspace: Keyspace, table: CommandTable, message: Probe | Submit) -> Iterator[ColdKey]:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from redraft.storage.image_records import FIRST_PART, META_KEY, decode_meta
+from redraft.storage.image_records import FIRST_PART, META_KEY, ROWS_PREFIX, decode_meta
 from redraft.storage.sst.manifest import ListedFile, read_manifest
 from redraft.storage.sst.table import Table
 from redraft.values.btree.store import PAGE_PREFIX
@@ -54,7 +54,7 @@ class FileOrder(NamedTuple):
 
 def _newest_flush(files: list[ListedFile]) -> list[ListedFile]:
     """The leading files of level 0 if they are a whole flush: one file, or one of records and one of parts. A flush
-    can also consist of pages alone."""
+    can also consist of rows and pages alone."""
     files = [each for each in files if each.level == 0]
     if files and files[0].largest == META_KEY and not FIRST_PART <= files[0].smallest < META_KEY:
         return files[:1]
@@ -62,7 +62,8 @@ def _newest_flush(files: list[ListedFile]) -> list[ListedFile]:
         records, parts = sorted(files)
         if parts.number == records.number + 1 and records.largest < FIRST_PART <= parts.smallest < parts.largest:
             return files
-    return files[:1] if files and files[0].largest == META_KEY and files[0].smallest.startswith(PAGE_PREFIX) else []
+    is_after_records = bool(files) and files[0].smallest.startswith((ROWS_PREFIX, PAGE_PREFIX))
+    return files[:1] if is_after_records and files[0].largest == META_KEY else []
 
 
 def order_files(directory: Path, *, is_usable: bool = False) -> FileOrder:

@@ -3,6 +3,7 @@
 * The image has every cold key, with the type of its marker. Comparing replicas shows that the payload is current.
 * The image has the current value and deadline of every key that counts as flushed, and so may be unloaded.
 * The image has exactly the pages of its paged values (`support.pages`, at the end of each flush).
+* The image has exactly the rows of its keys, and the counts of spilled keys are right (`support.key_index`).
 * The cache's totals are the sums over the databases, as last measured.
 * In a settled cluster, the totals are exact and every node is within its budget.
 """
@@ -15,6 +16,7 @@ from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.database import Database
 from redraft.values import codec
 from sim.checkers.stored_values import flushed_record, record_of, value_of
+from support.key_index import check_spilled
 
 if TYPE_CHECKING:
     from sim.machines.disk import Image
@@ -36,6 +38,7 @@ def check_cache(machine: Machine) -> None:
 
 
 def _check_image(image: Image, database: Database) -> None:
+    check_spilled(image.records, database)
     for key, stored in [item for segment in database.segments if segment for item in segment.items()]:
         if isinstance(stored, Cold):
             found = codec.type_name(value_of(image, database, key))

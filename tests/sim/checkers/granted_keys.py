@@ -16,7 +16,7 @@ from redraft.keyspace.waiters import DbKey
 from redraft.node.transport.transaction_messages import Done, Granted, Lock, Release, Submit, TransactionMessage
 from redraft.raft.messages import Entry
 from redraft.shard.batch import NEVER_MS
-from sim.checkers.stored_values import record_of
+from sim.checkers.stored_values import deadline_of, has_key, record_of
 
 if TYPE_CHECKING:
     from sim.checkers.transaction_invariants import Step
@@ -37,10 +37,14 @@ class KeyState(NamedTuple):
 
 def _state_of(machine: Machine, group: GroupId, name: DbKey) -> KeyState:
     database, key = machine.shard_ctx(group).shard.keyspace.databases.get(name[0]), name[1]
-    if database is None or key not in database:
+    image = machine.disk.images[group]
+    if database is None or not has_key(image, database, key):
         return KeyState()
-    record = record_of(machine.disk.images[group], database, key)
-    return KeyState(record, database.deadlines.get(key, NEVER_MS), database.field_deadlines.firsts.get(key, NEVER_MS))
+    record = record_of(image, database, key)
+    deadline_ms = deadline_of(image, database, key)
+    return KeyState(
+        record, NEVER_MS if deadline_ms is None else deadline_ms, database.field_deadlines.firsts.get(key, NEVER_MS)
+    )
 
 
 @dataclass(slots=True)

@@ -56,7 +56,7 @@ from redraft.slots import key_slot
 from sim.checkers.cache_invariants import check_cache
 from sim.checkers.granted_keys import GrantedKeys
 from sim.checkers.owners import Owners, slots_of
-from sim.checkers.stored_values import check_pins
+from sim.checkers.stored_values import check_pins, keys_of
 from sim.checkers.transaction_invariants import TransactionInvariants
 from sim.inspection.state import digest_of, level_of, trace_of
 from sim.machines.disk import has_entry
@@ -593,7 +593,7 @@ class Invariants:
         """Check that a shard has no keys in another shard's slots."""
         slots = slots_of(machine, shard) | shard.keyspace.hidden()
         for database in shard.keyspace.databases.values():
-            for key in database.keys_from(b""):
+            for key in keys_of(machine.disk.images[shard.group], database):
                 require(
                     key_slot(key) in slots, f"node {machine.id}: shard {shard.group} has another shard's key {key!r}"
                 )

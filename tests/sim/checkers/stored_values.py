@@ -19,6 +19,7 @@ from redraft.values.btree.tree import Tree
 from redraft.values.packed import Packed, unpack
 from redraft.values.paged import header
 from redraft.values.value import AnyValue
+from support.key_index import spilled_records
 
 if TYPE_CHECKING:
     from sim.machines.disk import Image
@@ -32,11 +33,33 @@ def image_record(image: Image, database: Database, key: bytes) -> bytes:
     return record
 
 
+def has_key(image: Image, database: Database, key: bytes) -> bool:
+    """Whether a key is in memory or spilled."""
+    return database.resident(key) is not None or _maybe_spilled(image, database, key) is not None
+
+
+def _maybe_spilled(image: Image, database: Database, key: bytes) -> bytes | None:
+    index = database.stored_index
+    if not database.spilled or index is None or database.resident(key) is not None or index.is_toggled(key):
+        return None
+    return image.records.get(image_key(database.generation, key, has_slots=True))
+
+
+def keys_of(image: Image, database: Database) -> list[bytes]:
+    """All keys of a database, in order."""
+    return sorted([*database.order.keys_from(b""), *spilled_records(image.records, database)])
+
+
+def deadline_of(image: Image, database: Database, key: bytes) -> int | None:
+    """A key's deadline, or None."""
+    record = _maybe_spilled(image, database, key)
+    return database.deadlines.get(key) if record is None else codec.deadline_of(record)
+
+
 def value_of(image: Image, database: Database, key: bytes) -> AnyValue:
     """The value of an existing key. A packed, paged or cold value is decoded into a copy."""
-    stored = database.stored(key)
-    assert stored is not None
-    if isinstance(stored, Cold):
+    stored = database.resident(key)
+    if stored is None or isinstance(stored, Cold):
         record = image_record(image, database, key)
         if (database.generation, key) in database.cold_store.withdrawn:
             record = flushed_record(image, database, key)
@@ -92,7 +115,7 @@ def flushed_record(image: Image, database: Database, key: bytes) -> bytes:
 
 def record_of(image: Image, database: Database, key: bytes) -> bytes:
     """Encode the value and deadline of an existing key."""
-    return codec.encode(value_of(image, database, key), database.deadline(key))
+    return codec.encode(value_of(image, database, key), deadline_of(image, database, key))
 
 
 def records_of(image: Image, keyspace: Keyspace) -> dict[tuple[int, bytes], bytes]:
@@ -100,5 +123,5 @@ def records_of(image: Image, keyspace: Keyspace) -> dict[tuple[int, bytes], byte
     return {
         (number, key): record_of(image, database, key)
         for number, database in keyspace.databases.items()
-        for key in database.keys_from(b"")
+        for key in keys_of(image, database)
     }

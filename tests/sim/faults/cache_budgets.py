@@ -1,6 +1,7 @@
 """Gives the nodes different, tiny value cache budgets and pages, which change at every restart and through CONFIG SET.
 
 Each change also decides anew whether the disk counts as slow, in which case background jobs prefetch the cold values.
+With `spills_keys`, it also draws a tiny limit for the keys, and whether the node indexes its images.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from collections import Counter
 from typing import TYPE_CHECKING
 
 from redraft.assembly.node import FullNode
+from redraft.keyspace.cache.value_cache import NO_LIMIT
 from sim.machines.events import SECOND
 from sim.runs.profiles import parameter
 from sim.runs.recurring_events import RecurringEvents
@@ -24,6 +26,7 @@ AUTO = 0
 BUDGETS = (1, 1, 200, 600, 2000, 8000, 30_000, AUTO)
 SLOW_READ_SHARE = 0.6
 PAGED_VALUE_SIZES = (1, 1, 30, 100, 400, 2000, 1 << 20)
+KEY_LIMITS = (1, 1, 1, 500, 2000, 10_000, NO_LIMIT, NO_LIMIT)
 PAGE_SIZES = (64, 64, 64, 100, 256)
 
 
@@ -32,9 +35,10 @@ class CacheBudgets(RecurringEvents):
 
     is_fault = False
 
-    def __init__(self, clients: Clients, chaos: Chaos) -> None:
+    def __init__(self, clients: Clients, chaos: Chaos, *, spills_keys: bool) -> None:
         super().__init__(clients, chaos, "resize_cache", 1.0, 8 * SECOND)
         self._page_random = clients.cluster.random("pages")
+        self._key_random = clients.cluster.random("key limits") if spills_keys else None
         self._counts: Counter[str] = Counter()
 
     def draw(self) -> int:
@@ -53,7 +57,15 @@ class CacheBudgets(RecurringEvents):
         """Choose between prefetching and reading on the event loop."""
         machine.node.memory.prefetcher.latency.forced = self._random.random() < SLOW_READ_SHARE
 
+    def draw_key_limit(self, machine: Machine) -> None:
+        """Choose how many keys a node may keep in memory."""
+        if self._key_random is not None:
+            totals = machine.node.memory.value_cache.keys
+            totals.max_limit_bytes = self._key_random.choice(parameter("key_limits", KEY_LIMITS))
+            totals.indexed_bytes = self._key_random.choice((1, 1, 1, NO_LIMIT))
+
     def happen(self, machine: Machine) -> bool:
+        self.draw_key_limit(machine)
         self.draw_read_speed(machine)
         budget = self.draw() or "auto"
         SingleRequest(self._cluster, machine, ("CONFIG", "SET", "value-cache-size", budget))
@@ -74,4 +86,6 @@ class CacheBudgets(RecurringEvents):
 def _counts_of(node: FullNode) -> Counter[str]:
     cache = node.memory.value_cache
     counts = {"cold reads": cache.misses, "unloads": cache.unloads, "write stalls": node.stats.counters.write_stalls}
-    return Counter(counts | {"page reads": cache.pages.reads, "page writes": cache.pages.writes})
+    return Counter(
+        counts | {"page reads": cache.pages.reads, "page writes": cache.pages.writes, "spills": cache.keys.spills}
+    )

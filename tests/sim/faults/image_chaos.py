@@ -1,7 +1,8 @@
 """Corrupts the image of a running node, which must rebuild it from memory (`node.replica.flush.image_repair`).
 
 A flush or a snapshot copy detects the corruption. After that, no flush may write to the image. The rebuilt image is
-verified when any node loads it.
+verified when any node loads it. A replica with spilled keys needs a snapshot instead, so it finds the corruption only
+while `ColdRecordChaos` would let a read fail.
 
 Like a bad page in the OS cache, the corruption ends with the process: a restart finds the last completed flush, and the
 log must still match it. Corruption found at startup is fatal and is covered by `sim.faults.directory_chaos`.
@@ -36,6 +37,10 @@ class ImageChaos(RecurringEvents):
         if machine.disk.images[group].point is None or shard_ctx.flusher.repair.needs_rebuild:
             return False
         storage = machine.storages[group]
+        shard = shard_ctx.shard
+        storage.may_find_damage = lambda: (
+            not shard.keyspace.has_spilled_keys() or _may_halt(self._chaos, machine, group)
+        )
         storage.damage(stops_flushes=storage.is_damaged or self._random.random() < 0.5)
         self._cluster.note_event(machine, f"CHAOS corrupt the image of shard {group}")
         return True
@@ -56,17 +61,20 @@ class ColdRecordChaos(RecurringEvents):
         if self._chaos.only_loads or machine.disk.images[group].point is None:
             return False
         parity = self._random.randrange(2)
-        machine.storages[group].is_unreadable = lambda key: crc32(key) % 2 == parity and self._may_fail(machine, group)
+        machine.storages[group].is_unreadable = lambda key: (
+            crc32(key) % 2 == parity and _may_halt(self._chaos, machine, group)
+        )
         self._cluster.note_event(machine, f"CHAOS corrupt cold records of shard {group}")
         return True
 
-    def _may_fail(self, machine: Machine, group: GroupId) -> bool:
-        peers = {*machine.shard_ctx(group).shard.raft.conf.voters} - {machine.id}
-        return (
-            len(peers) >= 2
-            and not self._chaos.stopped
-            and not any(
-                each is not machine and group in each.storages and each.shard_ctx(group).shard.raft.is_halted
-                for each in self._cluster.up()
-            )
+
+def _may_halt(chaos: Chaos, machine: Machine, group: GroupId) -> bool:
+    peers = {*machine.shard_ctx(group).shard.raft.conf.voters} - {machine.id}
+    return (
+        len(peers) >= 2
+        and not chaos.stopped
+        and not any(
+            each is not machine and group in each.storages and each.shard_ctx(group).shard.raft.is_halted
+            for each in machine.cluster.up()
         )
+    )

@@ -10,6 +10,7 @@ from redraft.cluster.descriptions import format_slots
 from redraft.cluster.even_slots import plan
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT
 from redraft.slots import key_slot
+from sim.checkers.stored_values import keys_of
 from sim.faults.quiescence_chaos import MAX_GROUPS
 from sim.machines.events import SECOND
 from sim.runs.profiles import parameter
@@ -109,10 +110,9 @@ class SlotChaos:
 
     def _slot_in_use(self, machine: Machine) -> int:
         """Return the slot of a random key on a node."""
-        keyspaces = [
-            shard_ctx.shard.keyspace for shard_ctx in machine.node.shards if shard_ctx.shard.keyspace.databases[0].size
-        ]
-        if not keyspaces:
+        shards = [shard_ctx.shard for shard_ctx in machine.node.shards if shard_ctx.shard.keyspace.databases[0].size]
+        if not shards:
             return self._random.randrange(SLOT_COUNT)
-        keys = sorted(self._random.choice(keyspaces).databases[0].keys_from(b""))
+        shard = self._random.choice(shards)
+        keys = keys_of(machine.disk.images[shard.group], shard.keyspace.databases[0])
         return key_slot(self._random.choice(keys))

@@ -19,7 +19,7 @@ from redraft.raft.status import Role
 from redraft.shard.entry import commands, header
 from redraft.shard.entry import runs as runs_of
 from redraft.values import codec
-from sim.checkers.stored_values import record_of, value_of
+from sim.checkers.stored_values import deadline_of, has_key, keys_of, record_of, value_of
 from sim.inspection.object_dump import plain
 from sim.machines.events import MS
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 def replicated_meta(keyspace: Keyspace) -> KeyspaceMeta:
     """Return the replicated keyspace metadata."""
-    replace, meta = msgspec.structs.replace, keyspace.meta()
+    replace, meta = msgspec.structs.replace, keyspace.meta(has_key_index=False)
     if (position := meta.library.replication.position) is not None:  # equal sets may be encoded in different orders
         state = replace(meta.library.replication, position=replace(position, ahead=sorted(position.ahead)))
         meta = replace(meta, library=replace(meta.library, replication=state))
@@ -41,12 +41,12 @@ def digest_of(machine: Machine, group: GroupId = FIRST_SHARD_GROUP) -> str:
     shard = machine.shard_ctx(group).shard
     keyspace = shard.keyspace
     meta = msgspec.msgpack.encode((replicated_meta(keyspace), shard.applied.time_ms))
-    whole = blake2b(meta, digest_size=16)
+    whole, image = blake2b(meta, digest_size=16), machine.disk.images[group]
     for number, database in [*keyspace.databases.items(), (len(keyspace.generations), keyspace.idempotency_records)]:
         if database.size:
-            for key in database.keys_from(b""):
-                value = value_of(machine.disk.images[group], database, key)
-                record = codec.encode(value, database.deadline(key))
+            for key in keys_of(image, database):
+                value = value_of(image, database, key)
+                record = codec.encode(value, deadline_of(image, database, key))
                 whole.update(b"%d %d %d " % (number, len(key), len(record)) + key + record)
                 if not isinstance(value, (bytes, bytearray)):
                     whole.update(value.encoding())
@@ -69,7 +69,7 @@ def trace_of(machine: Machine, group: GroupId, entry: Entry) -> int:
     if entry.kind is not EntryKind.NORMAL or not entry.data:
         return 0
     shard = machine.shard_ctx(group).shard
-    keyspace, table = shard.keyspace, machine.node.table
+    keyspace, table, image = shard.keyspace, machine.node.table, machine.disk.images[group]
     found: list[Any] = [replicated_meta(keyspace), shard.applied.time_ms, keyspace.idempotency_records.size]
     for number, argvs in runs_of(entry.data):
         database = keyspace.maybe_database(number)
@@ -83,7 +83,7 @@ def trace_of(machine: Machine, group: GroupId, entry: Entry) -> int:
                 # A transaction marker or an invalid command.
                 continue
             for key in keys:
-                found.append(record_of(machine.disk.images[group], database, key) if key in database else None)
+                found.append(record_of(image, database, key) if has_key(image, database, key) else None)
         found.append(database.size)
     return int.from_bytes(blake2b(msgspec.msgpack.encode(found), digest_size=8).digest(), "big")
 
@@ -162,10 +162,10 @@ def _keys(machine: Machine) -> dict[str, dict[str, Any]]:
     return {
         str(number): {
             plain(key): {
-                "type": codec.type_name(value).decode(), "until, ms": database.deadline(key),
+                "type": codec.type_name(value).decode(), "until, ms": deadline_of(image, database, key),
                 "record": plain(codec.encode(value, None)),
             }
-            for key in database.keys_from(b"") for value in [value_of(image, database, key)]
+            for key in keys_of(image, database) for value in [value_of(image, database, key)]
         }
         for number, database in machine.node.shards[0].shard.keyspace.databases.items() if database.size
     }  # fmt: skip

@@ -20,8 +20,8 @@ from redraft.cluster.reconfiguration import first_members
 from redraft.errors import CorruptDataError, DiskFullError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, Index, NodeId
 from redraft.keyspace.cache.value_cache import NO_LIMIT
-from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.record_writer import RecordWriter
 from redraft.node.replica.flush.storage import ImageDigest
 from redraft.raft.messages import NON_MEMBER, ConfState, Entry, HardState, SnapshotMeta
 from redraft.server.persistence.image_state import with_verified_pages
@@ -32,6 +32,7 @@ from sim.checkers.stored_values import records_of
 from sim.faults.full_disks import DiskSpace
 from sim.machines.log_store import SimGroupLog
 from support.derived_files import CrashingDerivedFiles, FaultyDerivedFiles
+from support.key_index import check_rows, is_live, list_keys, load_image
 from support.memory_checkpoint import MemoryCheckpoint
 from support.memory_log import MemoryStorage
 from support.pages import check_pages
@@ -70,10 +71,8 @@ class Image(msgspec.Struct, array_like=True):
         if self.point is None:
             return Keyspace(), AppliedPoint()
         if self.is_discarded:
-            return Keyspace.load(self.point.keyspace, ()), self.point.applied
-        return Keyspace.load(
-            self.point.keyspace, sorted(self.records.items()), cache_bytes=cache_bytes
-        ), self.point.applied
+            return Keyspace.load(self.point.keyspace.without_key_index(), ()), self.point.applied
+        return load_image(self.point.keyspace, self.records, cache_bytes), self.point.applied
 
     def meta(self) -> SnapshotMeta:
         """The snapshot metadata of this image."""
@@ -276,6 +275,7 @@ class SimShardStorage:
         """Whether this process sees the image as corrupt (`sim.faults.image_chaos`)."""
         self.is_unreadable: Callable[[bytes], bool] | None = None
         """Whether reading the record under an image key fails in this process."""
+        self.may_find_damage: Callable[[], bool] = lambda: True
         self.missing_page: bytes | None = None
         """The image key of a page that this process does not find, although all checksums are right."""
         self.load_error = self.loaded_stamp = ""
@@ -290,7 +290,7 @@ class SimShardStorage:
 
     def verify(self, *, for_flush: bool = False) -> None:
         """Verify the checksums of the image, or of the part that a flush reads. Raises CorruptDataError."""
-        if self.is_damaged and (self._damage_stops_flushes or not for_flush):
+        if self.is_damaged and (self._damage_stops_flushes or not for_flush) and self.may_find_damage():
             self._damage_is_found = True
             raise CorruptDataError("a block of the simulated image has a wrong checksum")
 
@@ -350,6 +350,13 @@ class SimShardStorage:
         """Batch version of `read`."""
         return list(map(self.read, image_keys))
 
+    def list_keys(self, start: bytes, end: bytes, count: int) -> list[bytes]:
+        """Some keys of the image. Raises CorruptDataError."""
+        keys = [] if self.is_discarded else list_keys(self._disk.images[self._group].records, start, end, count)
+        for key in keys if self.is_unreadable is not None else ():
+            self.read(key)
+        return keys
+
     def writer(self) -> SimImageWriter:
         """Start a flush."""
         assert not self._damage_is_found, "a flush writes to an image known to be corrupt"
@@ -363,7 +370,7 @@ class SimShardStorage:
         if isinstance(source, SimShardStorage):
             assert not source.is_discarded, "a new shard starts from a discarded image"
             source.verify(for_flush=True)
-            writer.has_damage = source.is_damaged
+            writer.has_damage = source.is_damaged and source.may_find_damage()
         return writer
 
     def link(self, name: str) -> MemoryCheckpoint:
@@ -504,13 +511,14 @@ class SimImageWriter(RecordWriter):
             raise CorruptDataError("a block of the simulated checkpoint has a wrong checksum")
         named = {*point.keyspace.prefixes(), PAGE_PREFIX}
         before = {} if self._is_new else self._image.records
-        records = {key: value for key, value in before.items() if key[:4] in named}
+        records = {key: value for key, value in before.items() if is_live(key, named)}
         for key, value in self._changes.items():
             if value is None:
                 records.pop(key, None)
-            elif key[:4] in named:
+            elif is_live(key, named):
                 records[key] = value
         check_pages(records)
+        check_rows(point.keyspace, records)
         image = Image(point, records, self._group)
         if self.expected is not None:
             assert records_of(image, image.load()[0]) == self.expected, "an image differs from the state at its index"

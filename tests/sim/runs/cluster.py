@@ -276,6 +276,7 @@ class Cluster:
             pools.min_operations = pools.min_keys = 2
         if self.cache_budgets is not None:
             self.cache_budgets.draw_read_speed(machine)
+            self.cache_budgets.draw_key_limit(machine)
 
     def closed(self, machine: Machine) -> None:
         """Called when a process has exited."""

@@ -88,7 +88,7 @@ class Request:
         """The values of its keys, as their leaders store them."""
         for key, replica in self.at_leaders():
             if (database := replica.shard.keyspace.databases.get(0)) is not None:
-                yield database.stored(key)
+                yield database.resident(key)
 
 
 def _replica(machine: Machine, group: GroupId) -> bool:

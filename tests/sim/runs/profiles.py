@@ -58,6 +58,8 @@ PROFILES: dict[str, dict[str, Any]] = {
             "move", "damage_cold", "damage_image",
         },
     },
+    # Keys leave memory at every chance. Combine it with `cold` or any other profile.
+    "spilled-keys": {"has_budgets": True, "spilled_keys": True, "upgrade": False},
     # Mainly expiring hash fields and the other Redis 8 commands, with common faults, migrations and upgrades.
     "redis8": {
         "redis_8": True, "node_counts": (3, 3, 3, 5), "shard_counts": (1, 2, 2, 3), "copy_counts": (0, 0, 3),

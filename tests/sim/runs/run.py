@@ -315,7 +315,7 @@ class Run:
         return not (self.chaos.evicts or self.beyond_disks or self.beyond_drift)
 
     def _add_budgets(self) -> None:
-        self.cluster.cache_budgets = CacheBudgets(self.clients, self.chaos)
+        self.cluster.cache_budgets = CacheBudgets(self.clients, self.chaos, spills_keys=self.features.spilled_keys)
         self.recurring.append(ColdRecordChaos(self.clients, self.chaos))
         self.recurring.append(self.cluster.cache_budgets)
         if self._keeps_guarantees:

@@ -37,6 +37,8 @@ class Features(NamedTuple):
     shared_keys: bool
     budgets: bool
     """Cold and paged values."""
+    spilled_keys: bool
+    """Tiny limits for the keys in memory, if there are budgets."""
     search: bool
     """JSON documents and indexes."""
     upgrade: bool
@@ -87,6 +89,7 @@ def draw_features(seed: int, shards: int) -> Features:
         transactions=parameter("transactions", options.random() < 0.8),
         shared_keys=parameter("shared_keys", chance("has shared keys") < 0.7),
         budgets=parameter("has_budgets", chance("budgets") < 0.35),
+        spilled_keys=parameter("spilled_keys", chance("spilled keys") < 0.6),
         search=parameter("search", chance("search") < 0.35),
         redis_8=parameter("redis_8", chance("redis 8") < 0.3),
         caching=parameter("caching", chance("caching") < 0.25),

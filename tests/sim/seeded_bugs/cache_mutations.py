@@ -27,7 +27,7 @@ CACHE_MUTATIONS = (
     _bug("stale-cold-deadline", "a flush copies a cold record with its old deadline",
          ("keyspace/flush.py", "codec.with_deadline(old, record[1])", "old")),
     _bug("stale-prefetched-record", "a prefetched record outlives the flush of a newer value",
-         ("keyspace/cache/value_cache.py", "keyspace.cold_store.drop_outdated()", "pass")),
+         ("keyspace/keyspace.py", "self.cold_store.drop_outdated()", "pass")),
     _bug("failed-flush-forgets-keys", "the keys that a flush wrote before the disk filled are not written again",
          ("keyspace/flush.py", "self._taken.append(all_keys)", "pass"), aim="full-disks"),
     _bug("cache-misses-flush", "the cache keeps waiting for a flush that has completed",

@@ -13,7 +13,7 @@ from redraft.shard.shard import Shard
 from redraft.slots import key_slot
 from redraft.values.value import AnyValue
 from sim.checkers.owners import slots_of
-from sim.checkers.stored_values import value_of
+from sim.checkers.stored_values import deadline_of, has_key, keys_of, value_of
 from sim.machines.clocks import START_MS
 from sim.machines.events import MS
 from sim.machines.machine import Machine
@@ -77,11 +77,11 @@ class Region:
                 continue
             found[b"library", b""] = shard.keyspace.library.functions, shard.keyspace.library.indexes
             for label, database in shard.keyspace.by_label().items():
-                for key in database.keys_from(b""):
+                for key in keys_of(image, database):
                     if key_slot(key) in slots:
                         found[label, key] = (
                             self.comparable(value_of(image, database, key)),
-                            database.deadline(key),
+                            deadline_of(image, database, key),
                         )
         return found
 
@@ -91,7 +91,7 @@ class Region:
         if group not in self.cluster.groups or (leader := self.cluster.leader(group)) is None:
             return None
         database = leader.shard_ctx(group).shard.keyspace.databases.get(0)
-        if database is None or key.encode() not in database:
+        if database is None or not has_key(leader.disk.images[group], database, key.encode()):
             return None
         content = content_of(value_of(leader.disk.images[group], database, key.encode()))
         assert isinstance(content, ListContent)

@@ -7,7 +7,7 @@ immediately if expired keys remain, and otherwise after `INTERVAL_MS`. If client
 between cycles, a cycle covers 25% more than they added. That costs less than their writes did, and prevents a backlog.
 
 The size of a cycle is also its budget for expired hash fields (`commands.field_expiry`). If the disk is slow, the cycle
-waits until its cold hashes have been prefetched.
+waits until its cold hashes and spilled keys have been prefetched.
 
 With `active-expire` off, only expired idempotency records trigger a cycle, because clients cannot delete them and they
 count against `once-limit`. That cycle also deletes the expired keys of database 0.
@@ -27,7 +27,6 @@ from functools import partial
 from itertools import chain
 from operator import attrgetter
 
-from redraft.commands.field_expiry import cold_hashes
 from redraft.keyspace.expiry_index import NEVER_MS, START
 from redraft.keyspace.key_set import whole_shard
 from redraft.levels import OWNER_EXPIRY
@@ -38,6 +37,7 @@ from redraft.node.replica.access.expiry_cursor import ExpiryCursor
 from redraft.node.replica.access.prefetcher import Prefetcher
 from redraft.node.replica.locks.table import LockTable
 from redraft.shard.batch import Batch
+from redraft.shard.cold_keys import of_expiry_cycle
 from redraft.slots import key_slot
 
 INTERVAL_MS = 10
@@ -200,8 +200,9 @@ class ActiveExpiry:
         """Start reading the cold hashes of a database's next cycle, and return whether the cycle must wait."""
         if self._prefetcher.is_active and number not in self._prefetched:
             cursor = self._maybe_cursor(number)
-            start = cursor.first_hash if cursor else START
-            keys = cold_hashes(self._shard.keyspace.database(number), clock_ms, max(MIN_FIELDS, self._max_keys), start)
+            starts = (cursor.first_key, cursor.first_hash) if cursor else (START, START)
+            database = self._shard.keyspace.database(number)
+            keys = of_expiry_cycle(database, clock_ms, max(MIN_FIELDS, self._max_keys), *starts)
             if self._prefetcher.defers(keys, partial(self._on_prefetched, number)):
                 self._prefetching.add(number)
         return number in self._prefetching

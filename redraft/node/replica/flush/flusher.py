@@ -35,8 +35,9 @@ from msgspec import structs
 from redraft.errors import CorruptDataError, DiskFullError
 from redraft.ids import Index, NodeId
 from redraft.keyspace.cold.store import ColdReadError
-from redraft.keyspace.flush import Flush, RecordWriter, large_unflushed_keys
+from redraft.keyspace.flush import Flush, large_unflushed_keys
 from redraft.keyspace.page_flush import UnreadablePageError
+from redraft.keyspace.record_writer import RecordWriter
 from redraft.node.base.events import Event
 from redraft.node.base.state import ShardState
 from redraft.node.connections import NodeConnections
@@ -208,6 +209,11 @@ class Flusher:
         from the source's image."""
         if self._shard.logged_bytes_since_flush >= self._node.settings.flush_log_bytes:
             self._next_source = source
+
+    @property
+    def may_share_files(self) -> bool:
+        """Whether the running or next flush starts from the image of the shard that this one was split off."""
+        return self._next_source is not None or (self._source is not None and self.phase is not Phase.IDLE)
 
     def request(
         self, on_done: Callable[[], None] | None = None, on_failed: Callable[[str], None] | None = None
@@ -484,7 +490,9 @@ class Flusher:
         allowance = min(RECOUNT_BYTES, settings.flush_dirty_keys, settings.flush_log_bytes - logged)
         self.recount_at_bytes = 0 if self._shard.keyspace.imported_bytes else logged + allowance
         self._retention.set_unflushed(self._log, max(0, logged))
-        return self._shard.keyspace.dirty_keys() >= settings.flush_dirty_keys
+        return self._shard.keyspace.dirty_keys() >= min(
+            settings.flush_dirty_keys, self._shard.keyspace.cache.keys.max_dirty_keys
+        )
 
     def _reset_triggers(self) -> None:
         self.recount_at_bytes = 0
@@ -495,7 +503,7 @@ class Flusher:
 
     def _begin(self) -> None:
         self._reset_triggers()
-        self._is_rewriting = self._wants_rewrite
+        self._is_rewriting = self._wants_rewrite and not self._shard.keyspace.has_spilled_keys()
         self._wants_rewrite = False
         try:
             if self.is_rebuilding or self._is_rewriting:
@@ -598,8 +606,9 @@ class Flusher:
         settings = self._node.settings
         dirty_keys = self._shard.keyspace.dirty_keys()
         now_ns = monotonic_ns()
-        behind = 1 + dirty_keys // max(1, settings.flush_dirty_keys)
-        tick_ns = now_ns - self._node.steady_ms * 1_000_000 if 2 * dirty_keys >= settings.flush_dirty_keys else 0
+        max_keys = min(settings.flush_dirty_keys, self._shard.keyspace.cache.keys.max_dirty_keys)
+        behind = 1 + dirty_keys // max(1, max_keys)
+        tick_ns = now_ns - self._node.steady_ms * 1_000_000 if 2 * dirty_keys >= max_keys else 0
         end_ns = now_ns + min(max(SLICE_NS * behind, tick_ns), MAX_SLICE_NS)
         with suppress(ColdReadError):  # the replica has halted, which aborts the flush below
             while not flush.step(SLICE_UNITS):

@@ -5,6 +5,8 @@ an error, transfers leadership if possible, and rebuilds the image from memory i
 verified before it replaces the old one. If it is corrupt too, the disk is unusable and the node stops. Cold values
 are copied from the old image; if one is unreadable, `replica_repair` takes over.
 
+An image with spilled keys cannot be rebuilt from memory, so `replica_repair` takes over at once.
+
 Images share files after a split. All that share a file with a corrupt image are rebuilt too.
 """
 
@@ -48,6 +50,11 @@ class ImageRepair:
     def on_corrupt(self, error: CorruptDataError) -> None:
         """Schedule a rebuild of the corrupt image from memory, and transfer leadership."""
         if self.needs_rebuild:
+            return
+        keyspace = self._shard.keyspace
+        if keyspace.has_spilled_keys():
+            keyspace.cold_store.on_keys_unreadable(str(error))
+            self.abandon_image(error)
             return
         # Log only the text: a retained log record would keep the image's iterators, and thus its files, open.
         log.error(

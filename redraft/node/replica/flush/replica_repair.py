@@ -6,7 +6,8 @@ tolerance. Its heartbeat replies request a snapshot, which replaces the image an
 
 The only replica of a shard continues without the value (`keyspace.cold.lost_values`) and rebuilds its image. It
 compacts the log up to the new image, because a new replica that replayed older entries would still have the value and
-diverge. For the same reason a sole voter stops if a learner has the data.
+diverge. For the same reason a sole voter stops if a learner has the data. It also stops if it has spilled keys, because
+it cannot rebuild the image then. `redraft repair` can.
 
 A read can fail inside any command, so `_on_unreadable` only records the failure and `step` acts on it.
 """
@@ -18,10 +19,10 @@ from collections.abc import Callable
 
 from redraft.errors import CorruptDataError
 from redraft.ids import NodeId
-from redraft.keyspace.cache.lost_pages import NO_GENERATION
 from redraft.keyspace.cache.replacement import unload
 from redraft.keyspace.cold.lost_values import loss_record
 from redraft.keyspace.cold.marker import ChangeSet, Cold
+from redraft.keyspace.cold.store import NO_GENERATION
 from redraft.keyspace.image_keys import image_key
 from redraft.node.base.events import Event
 from redraft.node.base.integrity import Integrity
@@ -79,6 +80,9 @@ class ReplicaRepair:
     def _on_unreadable(self, generation: int, key: bytes, reason: str) -> bool:
         raft = self._shard.raft
         is_lost = raft.is_alone and not raft.is_halted
+        if is_lost and self._shard.keyspace.has_spilled_keys():
+            self._storage.mark_corrupt()
+            raise CorruptDataError(f"shard {self._shard.group} has keys that are only in its corrupt image: {reason}")
         if not (raft.is_halted or (is_lost and self._failures.lost)):
             self._reason = reason
             self.is_active = True
@@ -219,7 +223,7 @@ class ReplicaRepair:
     def _journal(self, generation: int, key: bytes) -> bool:
         """Queue a loss for the journal. Returns False if the key has been overwritten or deleted."""
         for database in self._shard.keyspace.parts():
-            if database.generation == generation and isinstance(marker := database.stored(key), Cold):
+            if database.generation == generation and isinstance(marker := database.resident(key), Cold):
                 name = image_key(generation, key, has_slots=database.cold_store.has_slots)
                 self._unjournaled[name] = codec.with_deadline(loss_record(marker), database.deadline(key))
                 return True

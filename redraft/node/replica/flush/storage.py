@@ -7,8 +7,8 @@ from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol
 
 from redraft.ids import Index
-from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.record_writer import RecordWriter
 from redraft.raft.messages import SnapshotMeta
 from redraft.shard.shard import AppliedPoint, FlushPoint
 
@@ -100,6 +100,9 @@ class ShardStorage(Protocol):
 
     def read_all(self, image_keys: list[bytes]) -> list[bytes | None]:
         """Batch version of `read`, for any thread. Raises StorageError."""
+
+    def list_keys(self, start: bytes, end: bytes, count: int) -> list[bytes]:
+        """The first `count` image keys in [`start`, `end`). Raises StorageError."""
 
     def writer(self) -> ImageWriter:
         """Return a writer for the next flush."""

@@ -1,4 +1,4 @@
-"""Keeps a node's process within its capacity: first by shrinking the value cache, then by refusing writes.
+"""Keeps a node's process within its capacity: by shrinking the value cache, spilling keys, and refusing writes.
 
 The operating system's figure decides, since it includes buffers and fragmentation. But the allocator keeps most of what
 deleted keys and unloaded values free, so that memory counts as available until the process grows again.
@@ -19,6 +19,13 @@ SHRINK_DIVISOR = 4
 """The cache shrinks to keep this fraction of the capacity available."""
 MIN_CACHE_DIVISOR = 32
 """The cache does not shrink below this fraction of the capacity."""
+SPILL_DIVISOR = 8
+"""Keys spill once the cache has shrunk to this fraction of the capacity."""
+MIN_KEYS_DIVISOR, MAX_KEYS_DIVISOR = 32, 2
+"""The bounds of the keys' limit, as fractions of the capacity."""
+DIRTY_KEY_BYTES, MIN_DIRTY_KEYS = 8192, 10_000
+"""A large node allows one changed key per so many bytes of capacity, divided among its shards. Until it is flushed, a
+key takes about 500 more bytes, and the keys of two flushes may wait."""
 FULL_DIVISOR, RECOVERED_DIVISOR = 8, 7
 """Writes are refused when less than the first fraction would be available even then, until the second is."""
 EXHAUSTED_DIVISOR = 32
@@ -29,12 +36,13 @@ MAX_EXPANSION = 16
 
 
 class MemoryGuard:
-    """Sets the value cache's budget, and tracks whether the node is out of memory."""
+    """Sets the budgets of the value cache and the keys, and tracks whether the node is out of memory."""
 
     def __init__(self, node: NodeConnections[ShardState], cache: ValueCache, level: Callable[[], int]) -> None:
         """`level` is the cluster's feature level. The table has the newest one while the node starts."""
         self._level = level
         self._settings = node.settings
+        self._shards = node.shards
         self._limits = node.clients.limits
         self._cache = cache
         cache.pages.cursor_seed = node.id << 64 | node.clock.now_us()
@@ -62,7 +70,16 @@ class MemoryGuard:
         available = self._available_bytes(free, capacity)
         budget = budget_bytes(self._settings.value_cache_size, capacity)
         minimum = min(budget, capacity // MIN_CACHE_DIVISOR)
-        budget = min(budget, max(minimum, resident + available - capacity // SHRINK_DIVISOR))
+        room = available - capacity // SHRINK_DIVISOR
+        keys = self._cache.keys
+        key_limit = keys.resident_bytes + room + max(0, resident - capacity // SPILL_DIVISOR)
+        key_limit = min(max(key_limit, capacity // MIN_KEYS_DIVISOR), capacity // MAX_KEYS_DIVISOR)
+        keys.limit_bytes = min(key_limit, keys.max_limit_bytes)
+        if keys.loaded_bytes >= keys.indexed_bytes:
+            keys.max_dirty_keys = max(MIN_DIRTY_KEYS, capacity // DIRTY_KEY_BYTES // len(self._shards))
+        budget = min(budget, max(minimum, resident + room))
+        if 2 * keys.all_bytes > keys.limit_bytes:
+            budget = min(budget, self._cache.limit_for_spilling())
         if budget != self._budget_bytes:
             self._budget_bytes = budget
             self._cache.set_limit(budget)
