@@ -396,7 +396,13 @@ class Flush:
     __slots__ = ("_pages", "_work", "parts", "rows")
 
     def __init__(
-        self, databases: list[Database], writer: RecordWriter, pages: PageFlush, *, has_slots: bool, has_rows: bool
+        self,
+        databases: list[Database],
+        writer: RecordWriter,
+        pages: PageFlush,
+        *,
+        has_slots: bool,
+        has_rows: bool = True,
     ) -> None:
         dirty = [each for each in databases if each.is_rewritten or each.has_unflushed_changes()]
         parts = [DatabaseFlush(database, pages, has_slots=has_slots) for database in dirty]

@@ -201,14 +201,14 @@ class Footprint:
         else:
             self.records.pop(key, None)
 
-    def on_unloaded(self, key: bytes, value: Stored) -> int:
+    def on_unloaded(self, key: bytes, value: Stored, *, may_spill: bool) -> int:
         """Count a value as cold, and return its size."""
         if type(value) is bytes:
             size = len(value)
         else:
             size = self.measure(key, value) if key in self.uncounted else counted_bytes(value)
             self.records.pop(key, None)
-            if type(value) is bytearray:  # its record has no spare capacity
+            if may_spill and type(value) is bytearray:  # a spilled string counts without spare capacity
                 self.held_bytes -= size - len(value)
                 size = len(value)
         self.cold_bytes += size

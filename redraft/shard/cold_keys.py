@@ -69,7 +69,7 @@ def of_entry(keyspace: Keyspace, table: CommandTable, data: bytes) -> list[ColdK
 def _of_expiry_cycles(keyspace: Keyspace, data: bytes) -> list[ColdKey]:
     time_ms = entry.header(data).time_ms
     databases = keyspace.databases
-    may_read = any(each.deadlines.spilled or each.field_deadlines.has_expired(time_ms) for each in databases.values())
+    may_read = any(each.spilled or each.field_deadlines.has_expired(time_ms) for each in databases.values())
     if not may_read or b"REAP" not in data:
         return []
     found: list[ColdKey] = []
@@ -90,7 +90,7 @@ def of_expiry_cycle(
 ) -> list[ColdKey]:
     """The spilled keys that a cycle of active expiry deletes, and the cold hashes that it may read."""
     due: list[bytes] = []
-    if database.deadlines.spilled:
+    if database.spilled and database.deadlines.size:
         with suppress(ColdReadError):  # the replica has halted
             due = list(islice(database.due(now_ms, first_key), count))
     return cold_among(database, (), due) + cold_hashes(database, now_ms, count, first_hash)

@@ -725,7 +725,8 @@ class Shard:
         pages = self.keyspace.cold_store.pages
         pages.is_used |= self._table.level >= PAGES
         pages.skip_to(self.applied.index)
-        point = FlushPoint(self.applied, self.keyspace.meta(has_key_index=not is_new_image))
+        meta = self.keyspace.meta(has_key_index=not is_new_image)
+        point = FlushPoint(self.applied, meta)
         self.flush = self.keyspace.begin_flush(writer, is_new_image=is_new_image)
         self.flushing_bytes = self.logged_bytes_since_flush
         self.logged_bytes_since_flush = 0

@@ -116,7 +116,7 @@ def test_a_power_failure_before_the_old_records_are_dropped_is_safe(
 ) -> None:
     node.node.table.allow(SLOTS_IN_IMAGES)
     with monkeypatch.context() as patched:
-        patched.setattr(Image, "drop_generations", lambda image, generations: None)
+        patched.setattr(Image, "drop_generations", lambda image, generations, has_rows: None)
         node.call(b"DEL", b"gone")
         node.flush()
     assert len(image_of(node)[1]) == 2 * (len(KEYS) + OTHERS)

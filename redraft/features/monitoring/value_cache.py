@@ -26,7 +26,7 @@ def cold_values(node: Node) -> ColdValues:
 
 def spilled_keys(node: Node) -> int:
     """The number of keys that are only on disk."""
-    return sum([database.spilled for database in node.memory.value_cache.keys.databases()])
+    return sum([database.spilled for database in node.memory.value_cache.keys.spilled])
 
 
 def unindexed_shards(node: Node) -> int:

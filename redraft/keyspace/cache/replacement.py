@@ -36,7 +36,7 @@ def unload(database: CachedDatabase, key: bytes) -> int:
     value = segment.get(key)
     if value is None or type(value) is Cold or isinstance(value, Paged):
         return 0
-    size = database.footprint.on_unloaded(key, value)
+    size = database.footprint.on_unloaded(key, value, may_spill=database.stored_index is not None)
     segment[key] = marker_of(value, size)
     return size + VALUE_BYTES
 

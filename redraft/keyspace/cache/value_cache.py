@@ -367,19 +367,23 @@ class ValueCache:
     def _measure(self, databases: Iterable[CachedDatabase]) -> None:
         for database in databases:
             old_bytes, old_values = self._sizes.pop(database, (0, 0))
-            size, values = database.resident_bytes(), database.size - database.footprint.cold_values
+            footprint = database.footprint
+            size, values = database.resident_bytes(), database.size - footprint.cold_values
             if values:
                 self._sizes[database] = size, values
-            if database.footprint.uncounted:
+            if footprint.uncounted:
                 self._estimated[database] = None
-            if database.footprint.paged_bytes:
-                self._paged[database] = database.footprint.paged_bytes
+            if footprint.paged_bytes:
+                self._paged[database] = footprint.paged_bytes
             elif self._paged:
                 self._paged.pop(database, None)
             (self.cold_databases.add if values < database.size else self.cold_databases.discard)(database)
             self._bytes += size - old_bytes
             self._values += values - old_values
-            self.keys.measure(database)
+            if footprint.key_bytes + footprint.held_bytes >= self.keys.counted_bytes:
+                self.keys.measure(database)
+            elif self.keys.sizes or database.spilled:
+                self.keys.measure_small(database)
 
     # Inspection.
 

@@ -62,7 +62,7 @@ def spill(database: Database, number: int, keys: list[bytes]) -> int:
 def sweep(cache: ValueCache) -> Iterator[int]:
     """Spill all keys of a node that may spill. Yields the number of each step. Databases take turns, by segment."""
     for number in range(SEGMENTS):
-        for database in cast("list[Database]", [*cache.keys.databases()]):
+        for database in cast("list[Database]", [*cache.keys.sizes]):
             if database.footprint.cold_values > database.spilled and (segment := database.segments[number]):
                 keys = list(compress(segment, map(is_, map(type, segment.values()), repeat(Cold))))
                 yield 0

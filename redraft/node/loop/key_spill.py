@@ -49,14 +49,9 @@ class KeySpill:
         """The keys that return next."""
         self._is_prefetching = False
         self._schedule = node.scheduler.background.task(self._step)
-        node.scheduler.periodic(self._check, after_writes=True)
+        node.memory.guard.keys_limited.subscribe(self._schedule)
         node.memory.filling.subscribe(self._check_limit)
         node.scheduler.applied.task(self._spill_during_replay, lambda: node.loading)()
-
-    def _check(self) -> None:
-        totals = self._totals
-        if totals.spilled or totals.loaded_bytes >= totals.indexed_bytes or 2 * totals.all_bytes > totals.limit_bytes:
-            self._schedule()
 
     def _check_limit(self) -> None:
         if self._totals.resident_bytes > self._totals.limit_bytes:
@@ -106,24 +101,24 @@ class KeySpill:
         node, totals = self._node, self._totals
         if not totals.unindexed or node.config.metadata.level < KEY_INDEX or node.loading:
             return False
-        is_large = totals.loaded_bytes >= totals.indexed_bytes or totals.is_filling
-        return any(self._index_shard(shard_ctx, is_large=is_large) for shard_ctx in node.shards)
+        stores = {database.cold_store for database in totals.unindexed}
+        return any(self._index_shard(each) for each in node.shards if each.shard.keyspace.cold_store in stores)
 
-    def _index_shard(self, shard_ctx: ShardContext, *, is_large: bool) -> bool:
+    def _index_shard(self, shard_ctx: ShardContext) -> bool:
         keyspace, flusher = shard_ctx.shard.keyspace, shard_ctx.flusher
         if keyspace.index_state is IndexState.COMPLETE or not shard_ctx.shard.has_data or flusher.repair.needs_rebuild:
             return False
-        databases = [database for database in keyspace.parts() if database.size]
+        databases, totals = keyspace.parts(), self._totals
         if keyspace.index_state is IndexState.NONE:
-            if not (is_large and databases) or self._node.disk.is_short:
+            if totals.loaded_bytes <= totals.large_bytes or self._node.disk.is_short:
                 return False
-            if (keyspace.imported_bytes or flusher.may_share_files) and not self._totals.is_filling:
+            if (keyspace.imported_bytes or flusher.may_share_files) and 2 * totals.all_bytes < totals.limit_bytes:
                 return False  # the first flush after a migration is cheaper without rows
             if keyspace.cold_store.has_slots:
                 keyspace.begin_indexing()
                 return True
         elif sum(map(indexing.count_unwritten, databases)) < OLD_KEYS_PER_FLUSH:
-            for database in filter(indexing.has_old_keys, keyspace.parts()):
+            for database in filter(indexing.has_old_keys, databases):
                 indexing.index_old_keys(database)
                 return True
         if not flusher.in_progress:

@@ -202,7 +202,7 @@ def test_an_unreadable_state_record_is_reported(node: Path, redraft: Callable[..
 
 def test_an_unsupported_image_format_is_reported(node: Path, redraft: Callable[..., Any]) -> None:
     rewritten(node, meta=ImageMeta(9, 13, b""))
-    assert "has the format 9; this version reads up to 3" in redraft("image", "dump", node).out
+    assert "has the format 9; this version reads up to 4" in redraft("image", "dump", node).out
 
 
 def test_an_image_that_was_never_opened_is_not_reported_as_corrupt(path: Path, redraft: Callable[..., Any]) -> None:

@@ -1,7 +1,7 @@
 """Gives the nodes different, tiny value cache budgets and pages, which change at every restart and through CONFIG SET.
 
 Each change also decides anew whether the disk counts as slow, in which case background jobs prefetch the cold values.
-With `spills_keys`, it also draws a tiny limit for the keys, and whether the node indexes its images.
+With `spills_keys`, it also draws a tiny limit for the keys.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class CacheBudgets(RecurringEvents):
         if self._key_random is not None:
             totals = machine.node.memory.value_cache.keys
             totals.max_limit_bytes = self._key_random.choice(parameter("key_limits", KEY_LIMITS))
-            totals.indexed_bytes = self._key_random.choice((1, 1, 1, NO_LIMIT))
+            machine.node.memory.guard.reset()
 
     def happen(self, machine: Machine) -> bool:
         self.draw_key_limit(machine)

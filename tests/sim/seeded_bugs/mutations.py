@@ -194,9 +194,9 @@ MUTATIONS = (
     )),
     Mutation("applied-twice-after-restart", "the image records an applied index that is one too low", (
         ("shard/shard.py",
-         "point = FlushPoint(self.applied, self.keyspace.meta())",
+         "point = FlushPoint(self.applied, meta)",
          "point = FlushPoint(structs.replace(self.applied, index=Index(max(self.flushed, self.applied.index - 1))),"
-         " self.keyspace.meta())"),
+         " meta)"),
     )),
     Mutation("flush-of-now", "a flush writes current values, not those at its index", (
         ("keyspace/flush.py", "            if key not in self.saved:", "            if False:"),

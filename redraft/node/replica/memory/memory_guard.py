@@ -12,6 +12,7 @@ from redraft.commands.command import UNCHECKED_PAGED_BYTES
 from redraft.commands.page_growth import PageGrowthSwitch
 from redraft.keyspace.cache.value_cache import ValueCache, budget_bytes
 from redraft.levels import PAGES
+from redraft.node.base.events import Event
 from redraft.node.base.state import ShardState
 from redraft.node.connections import NodeConnections
 
@@ -45,6 +46,9 @@ class MemoryGuard:
         self._shards = node.shards
         self._limits = node.clients.limits
         self._cache = cache
+        self._keys = cache.keys
+        self.keys_limited: Event[[]] = Event()
+        """The keys' limit was updated, which happens only on a node that is large or has spilled keys."""
         cache.pages.cursor_seed = node.id << 64 | node.clock.now_us()
         self._table = node.table
         self._page_growth: PageGrowthSwitch | None = None
@@ -60,6 +64,7 @@ class MemoryGuard:
         """Apply a new capacity or `value-cache-size`."""
         self._peak = None
         self._budget_bytes = 0
+        self._keys.set_ceiling(self._limits.capacity_bytes() // MAX_KEYS_DIVISOR)
         self.measure()
 
     def measure(self) -> None:
@@ -70,15 +75,9 @@ class MemoryGuard:
         available = self._available_bytes(free, capacity)
         budget = budget_bytes(self._settings.value_cache_size, capacity)
         minimum = min(budget, capacity // MIN_CACHE_DIVISOR)
-        room = available - capacity // SHRINK_DIVISOR
-        keys = self._cache.keys
-        key_limit = keys.resident_bytes + room + max(0, resident - capacity // SPILL_DIVISOR)
-        key_limit = min(max(key_limit, capacity // MIN_KEYS_DIVISOR), capacity // MAX_KEYS_DIVISOR)
-        keys.limit_bytes = min(key_limit, keys.max_limit_bytes)
-        if keys.loaded_bytes >= keys.indexed_bytes:
-            keys.max_dirty_keys = max(MIN_DIRTY_KEYS, capacity // DIRTY_KEY_BYTES // len(self._shards))
-        budget = min(budget, max(minimum, resident + room))
-        if 2 * keys.all_bytes > keys.limit_bytes:
+        budget = min(budget, max(minimum, resident + available - capacity // SHRINK_DIVISOR))
+        if self._keys.loaded_bytes > self._keys.large_bytes or self._keys.spilled:
+            self._limit_keys(capacity, available)
             budget = min(budget, self._cache.limit_for_spilling())
         if budget != self._budget_bytes:
             self._budget_bytes = budget
@@ -87,6 +86,13 @@ class MemoryGuard:
         reserve = capacity // (RECOVERED_DIVISOR if self.is_full else FULL_DIVISOR)
         self.spare_bytes = available + max(0, resident - minimum)
         self.is_full = self.spare_bytes < reserve or free < capacity // EXHAUSTED_DIVISOR
+
+    def _limit_keys(self, capacity: int, available: int) -> None:
+        keys = self._keys
+        room = available - capacity // SHRINK_DIVISOR + max(0, self._cache.resident_bytes - capacity // SPILL_DIVISOR)
+        keys.limit_bytes = min(keys.ceiling_bytes, max(capacity // MIN_KEYS_DIVISOR, keys.resident_bytes + room))
+        keys.max_dirty_keys = max(MIN_DIRTY_KEYS, capacity // DIRTY_KEY_BYTES // len(self._shards))
+        self.keys_limited.emit()
 
     def _configure_pages(self) -> None:
         pages = self._cache.pages
