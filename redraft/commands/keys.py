@@ -8,6 +8,7 @@ in key order (`keyspace.key_cursors`).
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from itertools import islice, takewhile
 from typing import Any
 
@@ -29,11 +30,11 @@ from redraft.commands.type_registry import BY_NAME
 from redraft.common import glob
 from redraft.errors import CommandError
 from redraft.keyspace.cold.marker import Cold
-from redraft.keyspace.database import Database
-from redraft.keyspace.scan_index import FIRST_POSITION, POSITIONS, scan_position
+from redraft.keyspace.database import ALL_SLOTS, Database
+from redraft.keyspace.scan_index import CRC_BITS, FIRST_POSITION, POSITIONS, scan_position
 from redraft.keyspace.sizes import value_bytes
 from redraft.resp.reply import OK, Status
-from redraft.slots import key_slot
+from redraft.slots import bits_of, key_slot, ranges_in, ranges_of
 from redraft.values.btree.paged import Paged
 from redraft.values.linked import Linked, has_links
 from redraft.values.packed import Packed, unpack
@@ -426,5 +427,19 @@ def randomkey(context: Context, argv: list[bytes]) -> Any:
         key = context.db.random_key(context.random)
         if key is None or (context.exists(key) and not (hidden and key_slot(key) in hidden)):
             return key
-    candidates = filter(context.exists, context.db.keys_from(b""))
-    return next((key for key in candidates if not hidden or key_slot(key) not in hidden), None)
+    return next(_visible_keys(context, hidden), None)
+
+
+def _visible_keys(context: Context, hidden: frozenset[int]) -> Iterator[bytes]:
+    """Iterate over some of the keys that clients can see, at least one if there is any. It avoids passing over millions
+    of expired or hidden keys."""
+    db = context.db
+    if not hidden:
+        yield from db.unexpired(
+            [key for _, key in islice(db.by_deadline((context.now_ms + 1, b"")), 1)], context.now_ms
+        )
+        if db.deadlines.size == db.size and not db.field_deadlines.size:
+            return
+    for first, last in ranges_in(ALL_SLOTS & ~bits_of(ranges_of(hidden))):
+        for _, keys in db.keys_between(first << CRC_BITS, last + 1 << CRC_BITS):
+            yield from sorted(db.unexpired(keys, context.now_ms))

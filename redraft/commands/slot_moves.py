@@ -37,7 +37,7 @@ from redraft.keyspace.bulk import CONTINUATION_SUFFIX, IDEMPOTENCY_DB
 from redraft.keyspace.cache.value_cache import ValueCache
 from redraft.keyspace.database import Database
 from redraft.keyspace.expiry_index import NEVER_MS
-from redraft.keyspace.keyspace import IndexState
+from redraft.keyspace.keyspace import KeyIndexState
 from redraft.keyspace.ownership import ALL_SLOTS, Ownership, has_slots
 from redraft.keyspace.usage import decode_history
 from redraft.levels import BULK_MIGRATION, CHECKPOINTS, MOVES, OWNER_EXPIRY, SLOT_RECOVERY, TRANSACTIONS, USAGE_HISTORY
@@ -224,7 +224,7 @@ def import_bulk(context: Context, argv: list[bytes]) -> Reply:
     # While the cache has room, whole slots are marked dirty and flushed after the migration. Otherwise the values must
     # be flushed as they arrive, and a dirty slot would be rewritten by every flush and could not be unloaded.
     # A key index would need the rows of all those keys in memory at once.
-    defers_flush = context.keyspace.cache.recency is None and context.keyspace.index_state is IndexState.NONE
+    defers_flush = context.keyspace.cache.recency is None and context.keyspace.key_index_state is KeyIndexState.NONE
     with _accounted(context, parse.positive(argv[2])), _as_unused(context.keyspace.cache):
         if payload.strings:
             database = _database(context, payload.database)

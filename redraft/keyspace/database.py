@@ -368,9 +368,23 @@ class Database:
         self.order.close_run()
         return self.positions.keys_from(position, count)
 
-    def keys_in_slot(self, slot: int) -> list[bytes]:
-        """The keys in a slot, including expired ones. Linear in their number."""
-        return [key for _, keys in self.keys_between(slot << CRC_BITS, slot + 1 << CRC_BITS) for key in keys]
+    def keys_in_slot(self, slot: int, now_ms: int = -NEVER_MS) -> Iterator[bytes]:
+        """Iterate over the keys of a slot that exist at `now_ms`. Any change invalidates the iterator."""
+        for _, keys in self.keys_between(slot << CRC_BITS, slot + 1 << CRC_BITS):
+            yield from self.unexpired(keys, now_ms)
+
+    def count_in_slot(self, slot: int, now_ms: int) -> int:
+        """The number of `keys_in_slot`."""
+        return sum(1 for _ in self.keys_in_slot(slot, now_ms))
+
+    def next_batch(self, first: int, end: int, count: int) -> tuple[list[bytes], int]:
+        """About `count` keys from the scan position `first` on, and where to resume; `end` after the last."""
+        found: list[bytes] = []
+        for positions, keys in self.keys_between(first, end):
+            found += keys
+            if len(found) >= count:
+                return found, positions[-1] + 1
+        return found, end
 
     def keys_between(self, first: int, end: int) -> Iterator[tuple[list[int], list[bytes]]]:
         """Iterate over a range of scan positions (see `ScanIndex.keys_between`), including expired keys."""
@@ -550,6 +564,8 @@ class Database:
             self._before_change(key)
         self.changes += 1
         self.dirty.add(key)
+        if self.dirty_strings:
+            self.dirty_strings.pop(key, None)  # or evicted values would stay in memory until the next flush
         value = segment.pop(key)
         self.size -= 1
         self.footprint.key_bytes -= len(key)

@@ -243,7 +243,7 @@ class DatabaseFlush:
         for first, last in ranges_in(self._slots):
             self._walked_to, end = first << CRC_BITS, last + 1 << CRC_BITS
             while self._walked_to < end:
-                found, self._walked_to = self._next_run(end)
+                found, self._walked_to = self._database.next_batch(self._walked_to, end, RUN_KEYS)
                 run = dict.fromkeys(found + self._changed_ahead)
                 self._changed_ahead = []
                 self._add_by_slot([key for key in run if key not in self.waiting and key not in self.strings], by_slot)
@@ -252,15 +252,6 @@ class DatabaseFlush:
                 self.keys += len(self.waiting)
                 yield min(last, self._walked_to >> CRC_BITS) if self._has_slots else 0
         self._slots = 0
-
-    def _next_run(self, end: int) -> tuple[list[bytes], int]:
-        """The walk's next batch of keys before position `end`, and the position at which to resume."""
-        found: list[bytes] = []
-        for positions, keys in self._database.keys_between(self._walked_to, end):
-            found += keys
-            if len(found) >= RUN_KEYS:
-                return found, positions[-1] + 1
-        return found, end
 
     def _write_all(self, all_keys: list[bytes], image_keys: list[bytes], writer: RecordWriter) -> Iterator[int]:
         """Write the records of keys under the given image keys."""

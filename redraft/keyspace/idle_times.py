@@ -19,6 +19,8 @@ from redraft.keyspace.idle_budget import IdleBudget
 
 EXACT_KEYS = 1024
 """Databases up to this size have exact times."""
+MAX_SPILLED_KEYS = 500_000
+"""A sketch has room for at most this many keys that are not in memory."""
 MAX_REPORTED_KEY_BYTES = 1024
 AGE_BITS = 4
 """The significant bits that exact ages keep when they enter a sketch, which bounds the number of epochs."""
@@ -117,6 +119,9 @@ class AccessTimes:
             del self._backdated[oldest]
             self._cells[oldest & self._mask] = self._stamp
 
+    def _tracked_keys(self) -> int:
+        return self.database.size - max(0, self.database.spilled - MAX_SPILLED_KEYS)
+
     def resize(self) -> None:
         """Adapt to the size of the database. `advance` must precede the next access."""
         size = self.database.size
@@ -124,7 +129,7 @@ class AccessTimes:
             if size <= EXACT_KEYS // 2:
                 self._rebuild_exact()
             else:
-                self._sketch.reserve(size)
+                self._sketch.reserve(self._tracked_keys())
         elif size > EXACT_KEYS:
             self._build_sketch()
         elif len(self._exact) > 4 * EXACT_KEYS:
@@ -137,7 +142,7 @@ class AccessTimes:
 
     def _build_sketch(self) -> None:
         sketch = self._sketch = AccessSketch(self._since_ms)
-        sketch.reserve(self.database.size)
+        sketch.reserve(self._tracked_keys())
         for key_hash in sorted(self._exact, key=self._exact.__getitem__):
             age_ms = self._now_ms - self._exact[key_hash]
             dropped_bits = max(0, age_ms.bit_length() - AGE_BITS)

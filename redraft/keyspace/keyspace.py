@@ -99,7 +99,7 @@ class KeyspaceMeta(msgspec.Struct, frozen=True, array_like=True):
         return {generation.to_bytes(4, "big") for generation in self.image_generations()}
 
 
-class IndexState(Enum):
+class KeyIndexState(Enum):
     """How far a shard's key index has come (`spill.indexing`)."""
 
     NONE = auto()
@@ -149,7 +149,7 @@ class Keyspace:
 
     __slots__ = (
         "_abandoned",
-        "_index_after_flush",
+        "_key_index_after_flush",
         "_next_generation",
         "_on_change",
         "_on_expired",
@@ -162,8 +162,8 @@ class Keyspace:
         "has_slots",
         "idempotency_records",
         "imported_bytes",
-        "index_state",
         "indexes",
+        "key_index_state",
         "lazy_free",
         "ledger",
         "library",
@@ -186,8 +186,8 @@ class Keyspace:
         self.cold_store = ColdStore()
         self.cold_store.pages.store.cache = self.cache.pages
         self._page_flush: PageFlush | None = None
-        self.index_state = IndexState.NONE
-        self._index_after_flush: IndexState | None = None
+        self.key_index_state = KeyIndexState.NONE
+        self._key_index_after_flush: KeyIndexState | None = None
         """The state that the running flush leads to, if it changes it."""
         self._abandoned: list[Database] = []
         """Databases to be freed once their flush has written them."""
@@ -385,8 +385,8 @@ class Keyspace:
     def _new_database(self, generation: int) -> Database:
         database = Database(generation, self.lazy_free, self.cache, self.cold_store)
         database.on_change, database.on_expired = self._on_change, self._on_expired
-        if self.index_state is not IndexState.NONE:
-            indexing.begin(database, is_usable=self.index_state is IndexState.COMPLETE)
+        if self.key_index_state is not KeyIndexState.NONE:
+            indexing.begin(database, is_usable=self.key_index_state is KeyIndexState.COMPLETE)
         return database
 
     def set_limit(self, limit: int) -> None:
@@ -475,12 +475,12 @@ class Keyspace:
         for database in parts:
             database.changes = 0
             indexing.freeze(database)
-        self._index_after_flush = None
-        if self.index_state is not IndexState.NONE and is_new_image:
-            self._set_index_state(IndexState.BUILDING)
-            self._index_after_flush = IndexState.NONE
-        elif self.index_state is IndexState.BUILDING and not any(map(indexing.has_old_keys, parts)):
-            self._index_after_flush = IndexState.COMPLETE
+        self._key_index_after_flush = None
+        if self.key_index_state is not KeyIndexState.NONE and is_new_image:
+            self._set_key_index_state(KeyIndexState.BUILDING)
+            self._key_index_after_flush = KeyIndexState.NONE
+        elif self.key_index_state is KeyIndexState.BUILDING and not any(map(indexing.has_old_keys, parts)):
+            self._key_index_after_flush = KeyIndexState.COMPLETE
         self._undo_page_flush()
         on_lost = partial(on_uncopied, self) if is_new_image else None
         self._page_flush = PageFlush(self.cold_store.pages, self.generations, on_lost)
@@ -506,27 +506,27 @@ class Keyspace:
             database.on_flushed()
         if self.cold_store.staged:
             self.cold_store.drop_outdated()
-        if self._index_after_flush is not None:
-            self._set_index_state(self._index_after_flush)
-            self._index_after_flush = None
+        if self._key_index_after_flush is not None:
+            self._set_key_index_state(self._key_index_after_flush)
+            self._key_index_after_flush = None
         if self._page_flush is not None:
             self._page_flush.on_durable()
             self._page_flush = None
         self.cache.on_flushed()
 
-    def begin_indexing(self) -> None:
+    def begin_key_index(self) -> None:
         """Have the following flushes build a key index. The image must have slot prefixes."""
-        self._set_index_state(IndexState.BUILDING)
+        self._set_key_index_state(KeyIndexState.BUILDING)
 
-    def _set_index_state(self, state: IndexState) -> None:
-        self.index_state = state
+    def _set_key_index_state(self, state: KeyIndexState) -> None:
+        self.key_index_state = state
         for database in self.parts():
-            if state is IndexState.NONE:
+            if state is KeyIndexState.NONE:
                 indexing.end(database)
             elif database.stored_index is None:
                 indexing.begin(database)
             else:
-                database.stored_index.is_usable = state is IndexState.COMPLETE
+                database.stored_index.is_usable = state is KeyIndexState.COMPLETE
             self.remeasure(database)
 
     def has_spilled_keys(self) -> bool:
@@ -552,9 +552,13 @@ class Keyspace:
         """Keys changed since the last flush began."""
         return sum(len(database.dirty) + len(database.dirty_strings) for database in self.parts())
 
+    def max_dirty_keys(self, setting: int) -> int:
+        """How many changed keys make a flush due, given `flush-dirty-keys`."""
+        return setting if self.key_index_state is KeyIndexState.NONE else min(setting, self.cache.keys.max_dirty_keys)
+
     def meta(self, *, has_key_index: bool = True) -> KeyspaceMeta:
         """The metadata to store in the image, which may be a new one without a key index."""
-        has_summaries = has_key_index and self.index_state is not IndexState.NONE
+        has_summaries = has_key_index and self.key_index_state is not KeyIndexState.NONE
         generations = self.generations.copy()
         waiters = self.waiters.replicated()
         return KeyspaceMeta(
@@ -624,7 +628,7 @@ class Keyspace:
             if generation in summaries:
                 self.database(number)
         is_usable = is_complete(summaries)
-        self.index_state = IndexState.COMPLETE if is_usable else IndexState.BUILDING
+        self.key_index_state = KeyIndexState.COMPLETE if is_usable else KeyIndexState.BUILDING
         for database in self.parts():
             indexing.resume(database, summaries.get(database.generation), pinned, is_usable=is_usable)
 

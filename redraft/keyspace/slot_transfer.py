@@ -20,10 +20,10 @@ from redraft.slots import slots_of
 
 def import_strings(database: Database, keys: list[bytes], values: list[bytes]) -> None:
     """Import distinct migrating keys: `replace_all` plus `dirty_by_slot`, with a fast path if all are new."""
+    assert database.stored_index is None
     allocate(database.segments)
     segments = database.segments_of(keys)
-    is_observed = database.flushing is not None or database.on_change is not None or database.stored_index is not None
-    if is_observed or any(map(contains, segments, keys)):
+    if database.flushing is not None or database.on_change is not None or any(map(contains, segments, keys)):
         database.replace_all(keys, values)
         dirty_by_slot(database, keys)
         return

@@ -15,6 +15,7 @@ from redraft.commands.command import Command, Handler, Kind, Reply
 from redraft.commands.context import Context
 from redraft.commands.traits import BLOCKS_BY_OPTION, COUNTS_HITS, NO_KEYMISS
 from redraft.errors import CommandError, StorageError
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.waiters import DbKey
 
 log = logging.getLogger("redraft.shard")
@@ -80,18 +81,25 @@ def count_read(context: Context, command: Command, argv: list[bytes], reply: Rep
     if not command.reply_implies_hit:
         if COUNTS_HITS not in command.traits:
             count_keys(context, command, argv)
-    elif reply or (
-        reply is not None if command.null_is_miss else context.db.exists(argv[command.first_key], context.now_ms)
-    ):
-        context.tally.hits += 1
-    else:
-        context.tally.misses += 1
+        return
+    try:
+        if reply or (
+            reply is not None if command.null_is_miss else context.db.exists(argv[command.first_key], context.now_ms)
+        ):
+            context.tally.hits += 1
+        else:
+            context.tally.misses += 1
+    except ColdReadError:
+        pass  # the replica has halted
 
 
 def count_keys(context: Context, command: Command, argv: list[bytes]) -> None:
     """Count hits and misses by looking the keys up. For a write, call this before executing it."""
-    for key in command.looked_up(argv):
-        if context.db.exists(key, context.now_ms):
-            context.tally.hits += 1
-        else:
-            context.tally.misses += 1
+    try:
+        for key in command.looked_up(argv):
+            if context.db.exists(key, context.now_ms):
+                context.tally.hits += 1
+            else:
+                context.tally.misses += 1
+    except ColdReadError:
+        pass  # the replica has halted

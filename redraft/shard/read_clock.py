@@ -21,6 +21,7 @@ from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.commands.footprint import footprint
 from redraft.commands.traits import WALKS_KEYS
+from redraft.keyspace.cold.store import ColdReadError
 
 
 class ReadClock:
@@ -95,8 +96,11 @@ class ReadClock:
             return True
         for argv in argvs:
             for _, key in footprint(command, argv, database).scopes if command.has_keys else ():
-                if key is None or after_ms < (db.deadline(key) or 0) <= context.clock_ms:
-                    return True
+                try:
+                    if key is None or after_ms < (db.deadline(key) or 0) <= context.clock_ms:
+                        return True
+                except ColdReadError:
+                    return True  # the replica has halted, so no entry follows and the read goes elsewhere
                 if fields.size and fields.expires_between(key, after_ms, context.clock_ms):
                     return True
         return False

@@ -309,13 +309,13 @@ class Shard:
         db = self.keyspace.maybe_database(database)
         if db is None:
             return False
-        if (is_noop := command.is_noop) is not None:
-            # Deleting an expired key would be a change.
-            try:
+        try:
+            if (is_noop := command.is_noop) is not None:
+                # Deleting an expired key would be a change.
                 return not db.has_expired(self.read_clock.clock_ms) and all(is_noop(db.peek, argv) for argv in argvs)
-            except ColdReadError:
-                return False
-        return all(argv[position] not in db for argv in argvs for position in command.key_positions(argv))
+            return all(argv[position] not in db for argv in argvs for position in command.key_positions(argv))
+        except ColdReadError:
+            return False
 
     def unapplied(self) -> list[Batch]:
         """Return the unapplied batches in order."""

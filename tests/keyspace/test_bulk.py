@@ -39,7 +39,7 @@ def filled(database: Database, held: dict[bytes, tuple[bytes, int | None]], rand
         value, deadline_ms = held.get(key, (b"", None))
         database.put(key, value)
         database.set_deadline(key, deadline_ms)
-    database.keys_in_slot(key_slot(b"t"))
+    list(database.keys_in_slot(key_slot(b"t")))
     for key in gone:
         database.delete(key)
     return database

@@ -12,6 +12,7 @@ import sys
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import batched
 from types import NoneType
 from typing import Any, cast
 
@@ -250,6 +251,9 @@ def _set_active_expire(node: Node, is_enabled: bool) -> None:
     node.settings.set_many([(b"active-expire", b"yes" if is_enabled else b"no")])
 
 
+DIGESTED_KEYS = 1024
+
+
 @_report("DEBUG DIGEST", 2, summary="Return a checksum of all keys and values")
 def digest(context: SessionContext, argv: list[bytes]) -> Any:
     whole = hashlib.sha1(usedforsecurity=False)
@@ -257,8 +261,8 @@ def digest(context: SessionContext, argv: list[bytes]) -> Any:
     for shard_ctx in filter(_has_replica, context.node.shards):
         shard_ctx.refresh()
         for number, database in shard_ctx.shard.keyspace.visible_databases().items():
-            for key in database.keys_from(b""):
-                if database.exists(key, shard_ctx.state_ms):
+            for keys in batched(database.keys_from(b""), DIGESTED_KEYS, strict=False):
+                for key in database.existing([*keys], shard_ctx.state_ms):
                     whole.update(b"%d %d " % (number, len(key)) + key)
                     deque(map(whole.update, _record(database, key, shard_ctx.state_ms)), maxlen=0)
                     is_empty = False

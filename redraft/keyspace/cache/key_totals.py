@@ -5,15 +5,20 @@ from __future__ import annotations
 from redraft.keyspace.cache.interfaces import CachedDatabase
 from redraft.values.btree.cache import NO_LIMIT
 
-KEY_BYTES, DEADLINE_BYTES = 105, 55
+PER_KEY_BYTES, PER_DEADLINE_BYTES = 105, 55
 """What a key takes in addition to its name, and what its deadline takes, including their indexes."""
 LARGE_BYTES, LARGE_DIVISOR = 32 << 20, 8
 """A node is *large* once a restart would load this much, which takes less than a second, or this fraction of the most
 that its keys may take. Only a large node indexes its images and limits its keys."""
 COUNTED_DIVISOR = 512
 """A database is ignored while its keys and values have less than this fraction of that size."""
-WARM_SHARE = 7 / 8
-"""Keys may take this share of the limit if their values are resident, or if they return in the background."""
+FITTING_SHARE = 3 / 4
+"""Keys that did not fit count as fitting again once they need only this share of the room."""
+SPILLING_DIVISOR = 3
+"""While they do not fit, they get at most this fraction of the ceiling. Dicts with a steady turnover are larger than
+others, and RocksDB needs more memory as the image grows."""
+WITH_VALUES_SHARE = 7 / 8
+"""Keys with resident values may take this share of the limit. The others can spill."""
 
 
 class KeyTotals:
@@ -23,8 +28,10 @@ class KeyTotals:
         self.ceiling_bytes = NO_LIMIT
         self.limit_bytes = NO_LIMIT
         """Keys spill while `resident_bytes` exceeds this."""
+        self.fits = True
+        """Whether there is room for all keys, so that spilled ones should return."""
         self.max_dirty_keys = NO_LIMIT
-        """A shard flushes when so many keys have changed, because the flush needs memory for their rows."""
+        """An indexed shard flushes when so many keys have changed, because the flush needs memory for their rows."""
         self.max_limit_bytes = NO_LIMIT
         """Tests and the simulator lower this, to spill a few keys."""
         self.large_bytes = self.counted_bytes = NO_LIMIT
@@ -46,8 +53,15 @@ class KeyTotals:
     def set_ceiling(self, limit_bytes: int) -> None:
         """Set the most that the keys may take, and the thresholds that follow from it."""
         self.ceiling_bytes = self.limit_bytes = min(limit_bytes, self.max_limit_bytes)
+        self.fits = True
         self.large_bytes = min(LARGE_BYTES, self.ceiling_bytes // LARGE_DIVISOR)
         self.counted_bytes = self.large_bytes // COUNTED_DIVISOR
+
+    def set_room(self, room_bytes: int) -> None:
+        """Update `fits` and `limit_bytes`, given the memory that the keys can have."""
+        room_bytes = min(room_bytes, self.ceiling_bytes)
+        self.fits = self.all_bytes <= (room_bytes if self.fits else FITTING_SHARE * room_bytes)
+        self.limit_bytes = room_bytes if self.fits else min(room_bytes, self.ceiling_bytes // SPILLING_DIVISOR)
 
     def measure_small(self, database: CachedDatabase) -> None:
         """Like `measure`, for a database below `counted_bytes`."""
@@ -66,9 +80,10 @@ class KeyTotals:
             self.unindexed.pop(database, None)
             return
         footprint, deadlines, index = database.footprint, database.deadlines, database.stored_index
-        resident = total = footprint.key_bytes + KEY_BYTES * database.size + DEADLINE_BYTES * deadlines.size
+        resident = total = footprint.key_bytes + PER_KEY_BYTES * database.size + PER_DEADLINE_BYTES * deadlines.size
         if database.spilled:
-            resident -= footprint.spilled_key_bytes + KEY_BYTES * database.spilled + DEADLINE_BYTES * deadlines.spilled
+            resident -= footprint.spilled_key_bytes + PER_KEY_BYTES * database.spilled
+            resident -= PER_DEADLINE_BYTES * deadlines.spilled
             self.spilled[database] = None
         loaded = total + footprint.held_bytes - footprint.paged_bytes
         self.sizes[database] = database.size - database.spilled, resident, total, loaded
@@ -81,14 +96,9 @@ class KeyTotals:
         else:
             self.unindexed[database] = None
 
-    @property
-    def fits(self) -> bool:
-        """Whether there is room for all spilled keys to return."""
-        return self.all_bytes <= WARM_SHARE * self.limit_bytes
-
     def value_limit_bytes(self, value_bytes: int, values: int) -> int:
         """The most that resident values may take so that enough keys can spill, given their size and number now."""
         if self.fits or not (values and self.resident_keys) or len(self.unindexed) == len(self.sizes):
             return NO_LIMIT
-        max_values = WARM_SHARE * self.limit_bytes * self.resident_keys / self.resident_bytes
+        max_values = WITH_VALUES_SHARE * self.limit_bytes * self.resident_keys / self.resident_bytes
         return max(1, int(max_values * value_bytes / values))

@@ -23,9 +23,9 @@ RECORD_OVERHEAD_BYTES = 1024
 
 
 def cold_among(
-    database: CachedDatabase, keys: Sequence[bytes], named_keys: Sequence[bytes] | None = None
+    database: CachedDatabase, keys: Sequence[bytes], looked_up: Sequence[bytes] | None = None
 ) -> list[ColdKey]:
-    """Those of `keys` whose values are cold, and those of `named_keys` (by default the same) that may be spilled."""
+    """Those of `keys` whose values are cold, and those of `looked_up` (by default the same) that may be spilled."""
     segments = database.segments
     found = [
         ColdKey(database, key, stored.counted_bytes + RECORD_OVERHEAD_BYTES)
@@ -34,7 +34,9 @@ def cold_among(
     ]
     if database.spilled:
         size = max(0, database.footprint.spilled_value_bytes) // database.spilled + RECORD_OVERHEAD_BYTES
-        found += [ColdKey(database, key, size) for key in database.unknown_among(named_keys or keys)]
+        found += [
+            ColdKey(database, key, size) for key in database.unknown_among(keys if looked_up is None else looked_up)
+        ]
     return found
 
 

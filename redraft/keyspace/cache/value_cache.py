@@ -122,6 +122,8 @@ class ValueCache:
         for database in keyspace.parts():
             if database.footprint.cold_values:
                 self.cold_databases.add(database)
+            if database.spilled:
+                self.keys.measure(database)
             self.changed[database] = None
 
     def replace(self, old: CachedKeyspace, new: AttachableKeyspace) -> None:

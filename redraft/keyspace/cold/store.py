@@ -174,7 +174,7 @@ class ColdStore:
             return self.source(name)
         except CorruptDataError as error:
             reason = str(error)
-        raise self.on_keys_unreadable(reason)
+        raise self.halt_replica(reason)
 
     def list_rows(self, start: bytes, end: bytes, count: int) -> list[bytes]:
         """The first `count` image keys in [`start`, `end`)."""
@@ -183,9 +183,10 @@ class ColdStore:
             return self.range_source(start, end, count) if start < end else []
         except CorruptDataError as error:
             reason = str(error)
-        raise self.on_keys_unreadable(reason)
+        raise self.halt_replica(reason)
 
-    def on_keys_unreadable(self, reason: str) -> ColdReadError:
-        """Report that it is unknown which keys exist, and return the error for the command. The replica halts."""
+    def halt_replica(self, reason: str) -> ColdReadError:
+        """Report that it is unknown which keys exist, and return the error for the command. Raises CorruptDataError at
+        a shard's only voter, which stops the node."""
         self.failures.report(NO_GENERATION, b"", reason)
         return ColdReadError(b"", is_lost=False)

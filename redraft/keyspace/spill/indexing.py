@@ -21,12 +21,15 @@ from redraft.keyspace.sizes import counted_bytes
 from redraft.keyspace.slot_counts import COUNTED_KEYS
 from redraft.keyspace.spill.residency import add_unloaded
 from redraft.keyspace.spill.rows import MAX_MS, Order, pinned_tags, row_prefix, rows_end
+from redraft.keyspace.spill.spilled_database import SpilledDatabase
 from redraft.keyspace.stored_index import OldKey, StoredIndex, Summaries, Summary
 from redraft.values.btree.paged import Paged
 
 STEP_KEYS = 256
 """The number of keys that one step walks."""
 PINNED_PAGE = 4096
+ROW_BYTES = 24
+"""The size of a row without its key, including RocksDB's sequence number."""
 
 
 def begin(database: Database, *, is_usable: bool = False) -> StoredIndex:
@@ -66,6 +69,8 @@ def has_old_keys(database: Database) -> bool:
 def end(database: Database) -> None:
     """Forget the rows of an image that was replaced."""
     assert not database.spilled
+    if isinstance(database, SpilledDatabase):
+        database.settle()
     database.stored_index = database.deadlines.outdated = None
 
 
@@ -87,18 +92,11 @@ def index_old_keys(database: Database) -> None:
     assert index is not None
     if database.count_slots(COUNTED_KEYS) or database.positions.prepare(COUNTED_KEYS):
         return
-    found: list[bytes] = []
-    following = POSITIONS
-    for positions, keys in database.keys_between(index.indexed_to, POSITIONS):
-        found += keys
-        if len(found) >= STEP_KEYS:
-            following = positions[-1] + 1
-            break
-    for key in index.untoggled(found):
+    keys, index.indexed_to = database.next_batch(index.indexed_to, POSITIONS, STEP_KEYS)
+    for key in keys:
         state = index.changes.old_keys[key] = _state_of(database, key)
         if state.is_pinned:
             index.pinned.add(key)
-    index.indexed_to = following
 
 
 def _state_of(database: Database, key: bytes) -> OldKey:
@@ -114,6 +112,14 @@ def value_size(database: Database, key: bytes) -> int:
     if value is None:
         return 0
     return footprint.measure(key, value) if key in footprint.uncounted else counted_bytes(value)
+
+
+def rows_bytes(database: Database) -> int:
+    """Estimate the uncompressed size of a database's rows."""
+    if database.stored_index is None or not database.size:
+        return 0
+    rows = 2 * database.size + database.deadlines.size
+    return rows * (ROW_BYTES + database.footprint.key_bytes // database.size)
 
 
 def summarize_all(databases: Iterable[Database]) -> Summaries:

@@ -130,12 +130,19 @@ class MergedOrders:
         if held:
             yield _split_positions(held)
 
+    def random_position(self, random: Random) -> int:
+        """A position in a slot that is chosen by its number of keys. The database must not be empty."""
+        counts = self._database.count_by_slot()
+        slots = sorted(counts)
+        (slot,) = random.choices(slots, list(map(counts.__getitem__, slots)))
+        return slot << CRC_BITS | random.getrandbits(CRC_BITS)
+
     def sample_spilled(self, random: Random, count: int) -> list[bytes]:
         """Up to `count` spilled keys that follow a random position. Positions are hashes, so these are a fair sample.
         There may be none if most keys are in memory."""
         found: list[bytes] = []
-        start = position_entry(random.randrange(POSITIONS))
-        for _ in range(SAMPLED_PAGES if count else 0):
+        start = position_entry(self.random_position(random))
+        for _ in range(SAMPLED_PAGES):
             entries, following = self._spilled_positions(start, POSITIONS, 2 * count, is_deleting=False)
             found += entries
             if len(found) >= count:

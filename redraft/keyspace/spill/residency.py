@@ -63,7 +63,8 @@ def sweep(cache: ValueCache) -> Iterator[int]:
     """Spill all keys of a node that may spill. Yields the number of each step. Databases take turns, by segment."""
     for number in range(SEGMENTS):
         for database in cast("list[Database]", [*cache.keys.sizes]):
-            if database.footprint.cold_values > database.spilled and (segment := database.segments[number]):
+            has_candidates = database.footprint.cold_values > database.spilled and database not in cache.keys.unindexed
+            if has_candidates and (segment := database.segments[number]):
                 keys = list(compress(segment, map(is_, map(type, segment.values()), repeat(Cold))))
                 yield 0
                 for first in range(0, len(keys), SPILLED_KEYS):
@@ -93,7 +94,7 @@ def keys_to_warm(database: SpilledDatabase) -> list[bytes]:
     state = database.spill
     if not state.warmed_to:
         if state.is_pass_empty:
-            raise database.cold_store.on_keys_unreadable(f"{database.spilled} keys are missing from the key index")
+            raise database.cold_store.halt_replica(f"{database.spilled} keys are missing from the key index")
         state.is_pass_empty = True
     keys, following = state.orders.spilled_from(state.warmed_to, WARMED_KEYS)
     state.warmed_to = following or b""
@@ -114,7 +115,7 @@ def warm_up(database: SpilledDatabase, keys: list[bytes]) -> list[bytes]:
         if count and key not in stored.found:  # the records are large, so the step has read enough
             break
         if (found := stored.find(key)) is None:
-            raise database.cold_store.on_keys_unreadable("the record of a key in the key index is missing")
+            raise database.cold_store.halt_replica("the record of a key in the key index is missing")
         room_bytes -= found.marker.counted_bytes
         database.admit(key, found, with_value=room_bytes > 0)
         count += 1

@@ -3,12 +3,14 @@
 A spilled key counts as a key with a cold value, in `footprint` as in the results of the methods. Asking about it leaves
 it on disk. Changing it, or using its value again, first brings it back; `Database` then does the rest.
 
-Any method that takes a key or lists keys may read the image, and so may raise ColdReadError or StorageError.
+Any method that takes a key or lists keys may read the image, and so may raise ColdReadError or StorageError. The
+methods that only predict or prepare never raise ColdReadError.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from itertools import chain, islice
 from random import Random
 from typing import cast
@@ -77,7 +79,8 @@ class SpilledDatabase(Database):
 
     def look_up(self, keys: Sequence[bytes]) -> None:
         if self.spilled and len(keys) > 1:
-            self.spill.keys.look_up(keys)
+            with suppress(ColdReadError):
+                self.spill.keys.look_up(keys)
 
     def unknown_among(self, keys: Sequence[bytes]) -> list[bytes]:
         return self.spill.keys.unknown(keys) if self.spilled else []
@@ -219,6 +222,11 @@ class SpilledDatabase(Database):
     def keys_between(self, first: int, end: int) -> Iterator[tuple[list[int], list[bytes]]]:
         return self.spill.orders.by_position(first, end)
 
+    def count_in_slot(self, slot: int, now_ms: int) -> int:
+        if self.has_expired(now_ms):
+            return Database.count_in_slot(self, slot, now_ms)
+        return self.count_by_slot().get(slot, 0)
+
     def _batches_to_delete(self, first: int, end: int) -> Iterator[tuple[list[int], list[bytes]]]:
         return self.spill.orders.by_position(first, end, is_deleting=True)
 
@@ -231,14 +239,14 @@ class SpilledDatabase(Database):
 
     def sample(self, random: Random, count: int) -> list[bytes]:
         on_disk = random.binomialvariate(count, self.spilled / self.size) if self.size else 0
-        return self.order.draw(random, count - on_disk) + self.spill.orders.sample_spilled(random, on_disk)
+        return self.order.draw(random, count - on_disk) + (
+            self.spill.orders.sample_spilled(random, on_disk) if on_disk else []
+        )
 
     def _neighbors(self, random: Random, count: int) -> list[bytes]:
         """Up to `count` keys from a random position on. Positions are hashes, so these are a fair sample."""
-        counts = self.count_by_slot()
-        slots = sorted(counts)
-        (slot,) = random.choices(slots, list(map(counts.__getitem__, slots)))
-        position = slot << CRC_BITS | random.getrandbits(CRC_BITS)
+        position = self.spill.orders.random_position(random)
+        slot = position >> CRC_BITS
         slot_start, slot_end = slot << CRC_BITS, slot + 1 << CRC_BITS
         ranges = (position, slot_end), (slot_start, position), (slot_end, POSITIONS), (0, slot_start)
         return list(islice((key for ends in ranges for _, keys in self.keys_between(*ends) for key in keys), count))
@@ -291,7 +299,10 @@ class SpilledDatabase(Database):
 
     def has_expired(self, now_ms: int) -> bool:
         """It may err toward yes."""
-        return Database.has_expired(self, now_ms) or self.spill.orders.may_have_due(now_ms)
+        try:
+            return Database.has_expired(self, now_ms) or self.spill.orders.may_have_due(now_ms)
+        except ColdReadError:
+            return True
 
     def first_deadline_ms(self) -> int:
         return min(self.expiry_index.first_ms(), self.spill.orders.first_deadline_ms)
@@ -314,12 +325,20 @@ class SpilledDatabase(Database):
 
     def count_expired(self, now_ms: int) -> int:
         """It may be too high."""
-        spilled = self.spill.orders.count_due(now_ms, COUNTED_DUE_KEYS)
+        try:
+            spilled = self.spill.orders.count_due(now_ms, COUNTED_DUE_KEYS)
+        except ColdReadError:
+            spilled = COUNTED_DUE_KEYS
         return self.expiry_index.count_due(now_ms) + (spilled if spilled < COUNTED_DUE_KEYS else self.deadlines.spilled)
 
     def expires_between(self, after_ms: int, by_ms: int) -> bool:
         """It may err toward yes."""
-        return Database.expires_between(self, after_ms, by_ms) or self.spill.orders.may_have_between(after_ms, by_ms)
+        try:
+            return Database.expires_between(self, after_ms, by_ms) or self.spill.orders.may_have_between(
+                after_ms, by_ms
+            )
+        except ColdReadError:
+            return True
 
     def delete_expired(self, now_ms: int, limit: int) -> int:
         for key in self._in_batches(list(islice(self.due(now_ms), limit))):
@@ -335,7 +354,7 @@ class SpilledDatabase(Database):
 
     def abandon(self) -> None:
         self._become_plain()
-        self.abandon()
+        Database.abandon(self)
 
     def _become_plain(self) -> None:
         self.expiry_index.set_spilled_floor(NEVER_MS)

@@ -91,7 +91,7 @@ class StoredKeys:
             return found
 
     def look_up(self, keys: Sequence[bytes]) -> None:
-        """Prepare `find` for the leading keys, with fewer calls to the disk. It reports any unreadable record."""
+        """Prepare `find` for the leading keys, with fewer calls to the disk. Unreadable records are left to it."""
         unknown = self.unknown(keys[:MAX_FOUND_KEYS])
         self._make_room(len(unknown))
         first = 0
@@ -125,7 +125,7 @@ class StoredKeys:
         if is_loss_record(record):
             return Found(lost_marker(record), deadline_ms, record)
         if (cls := codec.COLLECTIONS.get(tag & TYPE_MASK)) is None:
-            raise self._store.on_keys_unreadable("the record of a spilled key has an unknown type")
+            raise self._store.halt_replica("the record of a spilled key has an unknown type")
         size = bare_bytes + PACKED_BYTES if is_packable(record) else self._stored_size(key) or bare_bytes
         return Found(cold_marker(cls.type_name, size), deadline_ms, record)
 

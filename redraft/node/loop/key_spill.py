@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from redraft.keyspace.cache.staging import cold_among
 from redraft.keyspace.cold.store import ColdReadError
-from redraft.keyspace.keyspace import IndexState
+from redraft.keyspace.keyspace import KeyIndexState
 from redraft.keyspace.spill import indexing, residency
 from redraft.keyspace.spill.spilled_database import SpilledDatabase
 from redraft.levels import KEY_INDEX
@@ -27,6 +27,8 @@ TICK_DIVISOR = 4
 """A long tick extends the budget to this fraction of its time, or to all of it if keys wait to spill."""
 MAX_STEPS = 64
 """Bounds a slice on a clock that does not advance."""
+STEP_BYTES = 8192
+"""Growth by this much adds a step of spilling, which removes several times as much."""
 REST_MS = 1000
 """The pause after a sweep that found no key to spill."""
 OLD_KEYS_PER_FLUSH = 100_000
@@ -58,14 +60,17 @@ class KeySpill:
             self._schedule()
 
     def _spill_during_replay(self) -> None:
-        """The replay at startup has no ticks."""
+        """The replay at startup has no ticks, and its clock does not advance."""
+        self._rests_until_ms = 0
+        self._has_sweep_spilled = True
         while self._node.loading and self._spill():
             pass
 
     def _step(self) -> None:
         monotonic_ns, totals = self._node.clock.monotonic_ns, self._totals
-        while totals.resident_bytes > self._last_bytes and self._spill():
-            pass
+        for _ in range((totals.resident_bytes - self._last_bytes) // STEP_BYTES):
+            if totals.resident_bytes <= self._last_bytes or not self._spill():
+                break
         now_ns = monotonic_ns()
         share_ns = (now_ns - self._node.steady_ms * 1_000_000) // (TICK_DIVISOR if totals.fits else 1)
         end_ns = now_ns + min(max(SLICE_NS, share_ns), MAX_SLICE_NS)
@@ -106,16 +111,20 @@ class KeySpill:
 
     def _index_shard(self, shard_ctx: ShardContext) -> bool:
         keyspace, flusher = shard_ctx.shard.keyspace, shard_ctx.flusher
-        if keyspace.index_state is IndexState.COMPLETE or not shard_ctx.shard.has_data or flusher.repair.needs_rebuild:
+        if (
+            keyspace.key_index_state is KeyIndexState.COMPLETE
+            or not shard_ctx.shard.has_data
+            or flusher.repair.needs_rebuild
+        ):
             return False
         databases, totals = keyspace.parts(), self._totals
-        if keyspace.index_state is IndexState.NONE:
+        if keyspace.key_index_state is KeyIndexState.NONE:
             if totals.loaded_bytes <= totals.large_bytes or self._node.disk.is_short:
                 return False
             if (keyspace.imported_bytes or flusher.may_share_files) and 2 * totals.all_bytes < totals.limit_bytes:
                 return False  # the first flush after a migration is cheaper without rows
             if keyspace.cold_store.has_slots:
-                keyspace.begin_indexing()
+                keyspace.begin_key_index()
                 return True
         elif sum(map(indexing.count_unwritten, databases)) < OLD_KEYS_PER_FLUSH:
             for database in filter(indexing.has_old_keys, databases):

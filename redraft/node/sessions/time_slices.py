@@ -32,6 +32,7 @@ from redraft.common.log_throttle import LogThrottle
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
 from redraft.keyspace.cold.marker import Cold
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.base.events import Event
 from redraft.node.sessions.registry import SessionRegistry
@@ -83,7 +84,10 @@ def walk_ns(keyspace: Keyspace, session: Session, command: Command, argv: list[b
         return 0  # the command will be rejected
     total_ns = 0
     for key in keys:
-        stored = db.stored(key)
+        try:
+            stored = db.stored(key)
+        except ColdReadError:
+            return 0  # the command will fail
         if isinstance(stored, Cold):
             total_ns += stored.counted_bytes * COLD_BYTE_NS
         elif value := db.peek(key):

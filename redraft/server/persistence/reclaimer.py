@@ -22,6 +22,7 @@ import trio
 from redraft.errors import CorruptDataError, StorageError
 from redraft.ids import GroupId
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.spill.indexing import rows_bytes
 from redraft.node.base.process_info import StoreNeeds
 from redraft.node.base.round_robin import RoundRobin
 from redraft.node.loop.disk_quota import FLOOR_DIVISOR, reserve_bytes
@@ -71,11 +72,13 @@ class _Pass(NamedTuple):
 
 
 def _live_bytes(keyspace: Keyspace) -> int:
-    """The size of the keys and values, without the memory of their containers."""
+    """The size of the keys, values and rows, without the memory of their containers."""
     keyspace.memory_bytes()  # which measures the collections that have changed
-    return sum(
-        [each.footprint.key_bytes + each.footprint.held_bytes + RECORD_BYTES * each.size for each in keyspace.parts()]
-    )
+    databases = keyspace.parts()
+    records_bytes = [
+        each.footprint.key_bytes + each.footprint.held_bytes + RECORD_BYTES * each.size for each in databases
+    ]
+    return sum(records_bytes) + sum(map(rows_bytes, databases))
 
 
 class Reclaimer:

@@ -19,6 +19,7 @@ from redraft.keyspace.slot_counts import COUNTED_KEYS
 from redraft.node.base.coroutines import Steps
 from redraft.node.node import Node, SessionContext
 from redraft.resp.reply import Map
+from redraft.shard.shard import Shard
 from redraft.slots import key_slot
 
 _LAST_SLOT = SLOT_COUNT - 1
@@ -38,13 +39,16 @@ def keyslot(context: SessionContext, argv: list[bytes]) -> Any:
     return key_slot(argv[2])
 
 
+def _maybe_owner(context: SessionContext, slot: int) -> Shard | None:
+    """None if the slot's shard was not created here yet."""
+    shard_index, shards = context.node.slot_map.owners[slot], context.node.shards
+    return shards[shard_index].shard if shard_index < len(shards) else None
+
+
 def _keys_in(context: SessionContext, slot: int) -> Iterator[bytes]:
-    if (shard_index := context.node.slot_map.owners[slot]) >= len(context.node.shards):  # not created here yet
+    if (shard := _maybe_owner(context, slot)) is None:
         return iter(())
-    shard = context.node.shards[shard_index].shard
-    database = shard.keyspace.databases[0]
-    keys = database.keys_in_slot(slot)
-    return (key for key in keys if database.exists(key, shard.read_clock.expiry_cutoff_ms))
+    return shard.keyspace.databases[0].keys_in_slot(slot, shard.read_clock.expiry_cutoff_ms)
 
 
 @_user_command(
@@ -55,7 +59,9 @@ def countkeysinslot(context: SessionContext, argv: list[bytes]) -> Any:
     slot = parse.integer(argv[2])
     if not 0 <= slot <= _LAST_SLOT:
         raise CommandError("ERR Invalid slot")
-    return sum(1 for _ in _keys_in(context, slot))
+    if (shard := _maybe_owner(context, slot)) is None:
+        return 0
+    return shard.keyspace.databases[0].count_in_slot(slot, shard.read_clock.expiry_cutoff_ms)
 
 
 @_user_command(

@@ -16,7 +16,7 @@ from msgspec import structs
 from redraft.commands.slot_patches import PATCH_SUFFIX
 from redraft.keyspace import bulk
 from redraft.keyspace.bulk import IDEMPOTENCY_DB, Bulk, Portion, Recipe, Span
-from redraft.keyspace.cache.staging import cold_among
+from redraft.keyspace.cache.staging import RECORD_OVERHEAD_BYTES, cold_among
 from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.cold.store import ColdKey
 from redraft.keyspace.database import Database
@@ -79,8 +79,12 @@ class InitialCopy:
         factor = QUIET_FACTOR if self._is_quiet() else 1
         bytes_left = READ_AHEAD_FACTOR * factor * CHUNK_BYTES
         for database, key in islice(self._keys_ahead(), factor * CHUNK_KEYS):
-            yield from cold_among(database, [key])
-            bytes_left -= bulk.estimated_bytes(database, key)
+            cold = cold_among(database, [key])
+            yield from cold
+            is_spilled = cold and database.resident(key) is None
+            bytes_left -= (
+                cold[0].size_bytes - RECORD_OVERHEAD_BYTES if is_spilled else bulk.estimated_bytes(database, key)
+            )
             if bytes_left <= 0:
                 return
 

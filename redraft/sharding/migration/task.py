@@ -55,7 +55,7 @@ from redraft.keyspace.key_set import whole_shard
 from redraft.keyspace.ownership import first_attempt
 from redraft.keyspace.usage import KeyspaceUsage
 from redraft.levels import TRANSACTIONS, USAGE_HISTORY
-from redraft.node.base.coroutines import Future
+from redraft.node.base.coroutines import Future, sleep
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.replica.locks.table import Turn
 from redraft.node.resources import NodeResources
@@ -77,6 +77,8 @@ FEW_CHANGES = 100
 """The slots are sealed once at most this many changed keys remain to be sent, and a round no longer halves them."""
 FEWEST_CHANGES = 10
 """The slots are sealed in any case once at most this many remain. A hundred make the pause two milliseconds longer."""
+FEW_EXPIRED, EXPIRY_WAIT_MS = 20_000, 200
+"""With more expired keys than this, the seal waits as long as some are deleted in each such interval."""
 MAX_ROUNDS = 20
 """After this many rounds of sending changes, the slots are sealed however many remain."""
 THROTTLED_CHANGES = 1000
@@ -377,6 +379,8 @@ class MigrationTask:
             await self._copy_all()
             await self._clear_stale_library()
             await self._copy_changes()
+            while await self._is_expiring_many():
+                await self._copy_changes()
             await self._cut_over()
             await self._send_usage(self._usage.outdated())  # last, so that it does not prolong the pause
             await self._logs.drain()
@@ -473,6 +477,16 @@ class MigrationTask:
                 await self._send_usage(self._usage.outdated())
         self.progress.urgency = MAX_URGENCY
         await self._logs.drain()
+
+    async def _is_expiring_many(self) -> bool:
+        """Whether active expiry is working off a large backlog. The cut-over would send those keys while writes wait."""
+        databases = [*self._keyspace.databases.values()]
+        if sum([database.count_expired(self._expiry_ms()) for database in databases]) <= FEW_EXPIRED:
+            return False
+        before = sum([database.expired for database in databases])
+        await self._logs.wait_for(sleep(self._node, EXPIRY_WAIT_MS))
+        self._check_not_aborted()
+        return sum([database.expired for database in databases]) > before
 
     def _has_paged_changes(self, *, are_patches_long: bool) -> bool:
         """Whether sending the changed paged values may take many chunks."""

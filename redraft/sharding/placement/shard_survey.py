@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from operator import attrgetter
 from types import NoneType
 from typing import Any
@@ -11,7 +12,9 @@ from typing import Any
 import msgspec
 
 from redraft.ids import SLOT_COUNT, GroupId, NodeId, is_gateway
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.database_memory import usage_bytes
+from redraft.keyspace.scan_index import CRC_BITS
 from redraft.node.base.coroutines import Steps
 from redraft.node.connections import NodeConnections
 from redraft.node.resources import NodeResources
@@ -20,6 +23,7 @@ from redraft.node.transport.queries import QueryKind
 from redraft.sharding.placement.room import is_short_of_room, migration_room_bytes
 from redraft.slots import SlotRanges
 
+MEASURED_KEYS = 64
 REMEASURE_FACTOR = 1.25
 """A shard that could not be divided is measured again when its size has changed by this factor."""
 
@@ -148,9 +152,12 @@ def bytes_by_slot(
     keyspace = shard_ctx.shard.keyspace
     for database in [database for database in keyspace.databases.values() if database.size]:
         for slot in [slot for slot in slots if node.slot_map.owners[slot] == shard_ctx.shard_index]:
-            for key in database.keys_in_slot(slot):
-                if key in database:
-                    found[slot] += usage_bytes(database, key)
+            position, end = slot << CRC_BITS, slot + 1 << CRC_BITS
+            while position < end and not shard_ctx.shard.raft.is_halted:
+                with suppress(ColdReadError):  # the replica has halted
+                    keys, position = database.next_batch(position, end, MEASURED_KEYS)
+                    database.look_up(keys)
+                    if size := sum([usage_bytes(database, key) for key in keys]):
+                        found[slot] += size
                 yield
-            yield
     return found

@@ -6,10 +6,11 @@ import pytest
 
 from oracle.families import FAMILIES
 from redraft.keyspace.expiry_index import NEVER_MS
-from redraft.keyspace.keyspace import IndexState
+from redraft.keyspace.keyspace import KeyIndexState
 from redraft.keyspace.scan_index import POSITIONS
 from redraft.keyspace.spill import indexing, merged_orders, residency
 from redraft.keyspace.spill.spilled_database import SpilledDatabase
+from redraft.keyspace.undo_log import KeyspaceUndoLog
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from support.cache_model import Model, contents
 from support.key_index import check_spilled
@@ -49,8 +50,13 @@ class SpillModel(Model):
         list(islice(residency.sweep(self.cache), self.random.choice((5, 1000))))
 
     def index(self):
-        if self.keyspace.index_state is IndexState.NONE and self.keyspace.cold_store.has_slots:
-            self.keyspace.begin_indexing()
+        """A rolled-back deletion leaves its key toggled, but not dirty."""
+        undo_log = KeyspaceUndoLog(self.keyspace)
+        for key in [*islice(self.reference.database(0).all_keys(), 3)]:
+            self.keyspace.database(0).delete(key)
+        undo_log.undo()
+        if self.keyspace.key_index_state is KeyIndexState.NONE and self.keyspace.cold_store.has_slots:
+            self.keyspace.begin_key_index()
         for database in filter(indexing.has_old_keys, self.keyspace.parts()):
             indexing.index_old_keys(database)
 

@@ -212,7 +212,7 @@ def test_an_idempotency_record_is_in_the_slot_of_its_write(world: World, client:
     client("REDRAFT ONCE a FLUSHDB")
     kept = world.node.shards[0].shard.keyspace.idempotency_records
     slots = [key_slot(key) for key in (b"x", b"a}b", b"a")]
-    assert [kept.keys_in_slot(slot) for slot in slots] == [[idempotency.record_key(slot, b"a")] for slot in slots]
+    assert [[*kept.keys_in_slot(slot)] for slot in slots] == [[idempotency.record_key(slot, b"a")] for slot in slots]
 
 
 def test_once_is_rejected_below_its_feature_level(client: Client) -> None:

@@ -27,6 +27,7 @@ from functools import partial
 from itertools import chain
 from operator import attrgetter
 
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.expiry_index import NEVER_MS, START
 from redraft.keyspace.key_set import whole_shard
 from redraft.levels import OWNER_EXPIRY
@@ -173,7 +174,10 @@ class ActiveExpiry:
     def _has_unlocked_due(self, number: int, clock_ms: int) -> bool:
         database = self._shard.keyspace.database(number)
         due = chain(database.due(clock_ms), database.field_deadlines.firsts.index.due(clock_ms))
-        return not all(self._locks.is_locked((number, key)) for key in due)
+        try:
+            return not all(self._locks.is_locked((number, key)) for key in due)
+        except ColdReadError:
+            return False  # the replica has halted
 
     def _maybe_cursor(self, number: int) -> ExpiryCursor | None:
         """A database's cursor, if cycles have to skip hidden slots."""

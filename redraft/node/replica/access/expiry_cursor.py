@@ -8,8 +8,10 @@ once the hidden slots change.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import islice
 
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.database import Database
 from redraft.keyspace.expiry_index import Position
 from redraft.slots import key_slot
@@ -26,8 +28,9 @@ class ExpiryCursor:
 
     def advance(self, applied_ms: int, limit: int) -> None:
         """Pass up to `limit` hidden keys. Later entries set only deadlines after `applied_ms`, the replicated time."""
-        keys = self.database.by_deadline(self.first_key)
-        self.first_key = self._after_hidden(keys, self.first_key, applied_ms, limit)
+        with suppress(ColdReadError):  # the replica has halted
+            keys = self.database.by_deadline(self.first_key)
+            self.first_key = self._after_hidden(keys, self.first_key, applied_ms, limit)
         hashes = self.database.field_deadlines.firsts.in_order(self.first_hash)
         self.first_hash = self._after_hidden(hashes, self.first_hash, applied_ms, limit)
 
@@ -46,7 +49,10 @@ class ExpiryCursor:
         """The first such key and the first such hash, if there are any."""
         keys = self.database.due(now_ms, self.first_key)
         hashes = self.database.field_deadlines.firsts.index.due(now_ms, self.first_hash)
-        return [*islice(keys, 1), *islice(hashes, 1)]
+        try:
+            return [*islice(keys, 1), *islice(hashes, 1)]
+        except ColdReadError:
+            return []  # the replica has halted
 
     def arguments(self) -> list[bytes]:
         """The positions as REDRAFT REAP-FROM takes them."""

@@ -115,11 +115,11 @@ class Watches:
         db_key = (database, key)
         state = session.watch
         if db_key not in state.records:
+            exists = db.exists(key, now_ms)
             self._census.note(session)
             state.is_pinned |= self._table.log_level < WATCH_RECORDS
             state.is_dirty |= not self._owns(key)
             applied = self._shard.applied
-            exists = db.exists(key, now_ms)
             field_ms = _next_field_deadline(db, key, now_ms) if exists and db.field_deadlines.size else NEVER_MS
             state.records[db_key] = WatchRecord(
                 db_key, self._shard.group, applied.index, applied.term, exists,
@@ -271,6 +271,12 @@ class Watches:
             return True
         if session.watch.suspect is not None and (not session.watch.suspect.applied or self._may_unblock(session)):
             return True
+        try:
+            return self._has_expired_or_swapped(session, now_ms)
+        except ColdReadError:
+            return True
+
+    def _has_expired_or_swapped(self, session: Session, now_ms: int) -> bool:
         for database, key in session.watch.keys:
             db = self._keyspace.database(database)
             if key not in db:
@@ -290,7 +296,10 @@ class Watches:
         for record in records:
             database, key = record.db_key
             db = self._keyspace.maybe_database(database)
-            if db is None or not self._owns(key) or db.exists(key, now_ms) != record.exists:
+            try:
+                if db is None or not self._owns(key) or db.exists(key, now_ms) != record.exists:
+                    return True
+            except ColdReadError:
                 return True
             if record.field_deadline_ms is not None and (
                 record.field_deadline_ms <= max(now_ms, self._shard.time_ms)
@@ -313,10 +322,13 @@ class Watches:
         found = NEVER_MS
         for database, key in keys:
             db = self._keyspace.database(database)
-            if (deadline_ms := db.deadline(key)) is not None and deadline_ms > now_ms:
-                found = min(found, deadline_ms)
-            if db.field_deadlines.size and db.exists(key, now_ms):
-                found = min(found, _next_field_deadline(db, key, now_ms))
+            try:
+                if (deadline_ms := db.deadline(key)) is not None and deadline_ms > now_ms:
+                    found = min(found, deadline_ms)
+                if db.field_deadlines.size and db.exists(key, now_ms):
+                    found = min(found, _next_field_deadline(db, key, now_ms))
+            except ColdReadError:
+                return now_ms
         return found
 
     def on_write(self, database: Database, key: bytes, notify: bool) -> None:

@@ -54,8 +54,8 @@ log = logging.getLogger("redraft.flush")
 SLICE_NS = 1_000_000
 """A flush's time budget per tick."""
 MAX_SLICE_NS = 20_000_000
-"""Once half the keys for the next flush are dirty, a slice takes as long as the rest of its tick, up to this. Otherwise
-long ticks let the dirty sets grow, and resizing one of a million keys blocks the node for 200 ms."""
+"""Once the next flush is half due, a slice takes as long as the rest of its tick, up to this. Otherwise long ticks let
+the log and the dirty sets grow, and resizing one of a million keys blocks the node for 200 ms."""
 REST_SLICES = 3
 """After a slice, ticks with input skip the flush for this many slices, unless it is falling behind. A tick that serves
 unpipelined clients is about as short as a slice, so a slice in each would halve their throughput."""
@@ -481,6 +481,10 @@ class Flusher:
             self._write_slice(waits_for_users=False)
         self._jobs.finish()
 
+    def _unflushed_bytes(self) -> int:
+        """The log since the last flush began, without the keys of unfinished migrations."""
+        return self._shard.logged_bytes_since_flush - self._shard.keyspace.imported_bytes
+
     def _due(self) -> bool:
         """Whether enough was logged, or enough keys are dirty, to begin a flush."""
         logged = self._shard.logged_bytes_since_flush - self._shard.keyspace.imported_bytes
@@ -490,9 +494,7 @@ class Flusher:
         allowance = min(RECOUNT_BYTES, settings.flush_dirty_keys, settings.flush_log_bytes - logged)
         self.recount_at_bytes = 0 if self._shard.keyspace.imported_bytes else logged + allowance
         self._retention.set_unflushed(self._log, max(0, logged))
-        return self._shard.keyspace.dirty_keys() >= min(
-            settings.flush_dirty_keys, self._shard.keyspace.cache.keys.max_dirty_keys
-        )
+        return self._shard.keyspace.dirty_keys() >= self._shard.keyspace.max_dirty_keys(settings.flush_dirty_keys)
 
     def _reset_triggers(self) -> None:
         self.recount_at_bytes = 0
@@ -606,9 +608,10 @@ class Flusher:
         settings = self._node.settings
         dirty_keys = self._shard.keyspace.dirty_keys()
         now_ns = monotonic_ns()
-        max_keys = min(settings.flush_dirty_keys, self._shard.keyspace.cache.keys.max_dirty_keys)
+        max_keys = self._shard.keyspace.max_dirty_keys(settings.flush_dirty_keys)
         behind = 1 + dirty_keys // max(1, max_keys)
-        tick_ns = now_ns - self._node.steady_ms * 1_000_000 if 2 * dirty_keys >= max_keys else 0
+        is_next_near = 2 * dirty_keys >= max_keys or 2 * self._unflushed_bytes() >= settings.flush_log_bytes
+        tick_ns = now_ns - self._node.steady_ms * 1_000_000 if is_next_near else 0
         end_ns = now_ns + min(max(SLICE_NS * behind, tick_ns), MAX_SLICE_NS)
         with suppress(ColdReadError):  # the replica has halted, which aborts the flush below
             while not flush.step(SLICE_UNITS):

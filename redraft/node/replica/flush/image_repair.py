@@ -53,7 +53,7 @@ class ImageRepair:
             return
         keyspace = self._shard.keyspace
         if keyspace.has_spilled_keys():
-            keyspace.cold_store.on_keys_unreadable(str(error))
+            keyspace.cold_store.halt_replica(str(error))
             self.abandon_image(error)
             return
         # Log only the text: a retained log record would keep the image's iterators, and thus its files, open.

@@ -80,8 +80,9 @@ class ReplicaRepair:
     def _on_unreadable(self, generation: int, key: bytes, reason: str) -> bool:
         raft = self._shard.raft
         is_lost = raft.is_alone and not raft.is_halted
+        if not raft.is_halted and self._shard.keyspace.has_spilled_keys():
+            self._storage.mark_corrupt()  # a restart would not find the corruption by itself
         if is_lost and self._shard.keyspace.has_spilled_keys():
-            self._storage.mark_corrupt()
             raise CorruptDataError(f"shard {self._shard.group} has keys that are only in its corrupt image: {reason}")
         if not (raft.is_halted or (is_lost and self._failures.lost)):
             self._reason = reason

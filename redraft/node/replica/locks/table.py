@@ -23,6 +23,7 @@ from operator import attrgetter
 import msgspec
 
 from redraft.commands.table import CommandTable
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.indexes import resolve
 from redraft.keyspace.key_set import DOCUMENTS, INDEXES, PREFIXES, WHOLE_SHARD, KeySet
 from redraft.keyspace.transactions import Ledger
@@ -262,7 +263,10 @@ class LockTable:
         for number, database in self._shard.keyspace.databases.items():
             if database.needs_expiry(by_ms):
                 keys = [key for owner, key in names if owner == number]
-                timed = [(key, database.deadline(key) or 0) for key in database.volatile_among(keys)]
+                try:
+                    timed = [(key, database.deadline(key) or 0) for key in database.volatile_among(keys)]
+                except ColdReadError:
+                    return set(names)
                 firsts = database.field_deadlines.firsts
                 timed += [(key, firsts[key]) for key in firsts.among(keys)]
                 found.update([(number, key) for key, deadline_ms in timed if deadline_ms <= by_ms])

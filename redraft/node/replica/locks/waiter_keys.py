@@ -14,7 +14,7 @@ from typing import NamedTuple
 from redraft.commands.blocking_calls import parse_blocking
 from redraft.commands.lock_keys import keys_of
 from redraft.commands.table import CommandTable
-from redraft.keyspace.cold.marker import Cold
+from redraft.keyspace.cold.marker import Cold, cold_marker
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.key_set import KeySet
 from redraft.keyspace.waiters import MAX_SHORT_LANE, DbKey, Lane, ListEnd, Waiter, Waiters
@@ -173,7 +173,10 @@ class WaiterKeys:
         has expired, or read what XGROUP SETID has left, unless it has placeholders (`Context.may_retry`)."""
         waiters = self._shard.keyspace.waiters
         database = self._shard.keyspace.databases.get(db_key[0])
-        if database is None or database.deadline(db_key[1]) is not None:
+        try:
+            if database is None or database.deadline(db_key[1]) is not None:
+                return False
+        except ColdReadError:
             return False
         lanes = () if db_key in waiters.placeholder_counts else waiters.by_key[db_key]
         return all(lane.group is None or self._maybe_unread(db_key, lane, 1) == 0 for lane in lanes)
@@ -192,11 +195,14 @@ class WaiterKeys:
             return None
 
     def peek(self, db_key: DbKey) -> AnyValue | Cold | None:
-        """A key's value even if it has expired, without reading from disk."""
+        """A key's value even if it has expired, without loading a cold one."""
         database = self._shard.keyspace.databases.get(db_key[0])
         if database is None:
             return None
-        stored = database.stored(db_key[1])
+        try:
+            stored = database.stored(db_key[1])
+        except ColdReadError:
+            return cold_marker(b"none", 0)
         return stored if isinstance(stored, Cold) else database.peek(db_key[1])
 
     def _have_type(self, keys: frozenset[DbKey], type_name: bytes) -> bool:

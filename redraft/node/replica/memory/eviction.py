@@ -21,6 +21,7 @@ from redraft.commands.command import Command
 from redraft.commands.table import CommandTable
 from redraft.ids import NO_NODE, NodeId
 from redraft.keyspace import database_memory
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.levels import EVICTIONS
 from redraft.node.base.state import ShardState
 from redraft.node.connections import NodeConnections
@@ -101,7 +102,10 @@ class Evictor:
         key = db_key[1]
         if (database := keyspace.maybe_database(db_key[0])) is None:
             return 0
-        size = database_memory.usage_bytes(database, key)
+        try:
+            size = database_memory.usage_bytes(database, key)
+        except ColdReadError:
+            return 0
         return size + keyspace.indexes.share_bytes(database, key) if size and keyspace.indexes.contents else size
 
     def incoming_bytes(self) -> int:

@@ -8,10 +8,12 @@ evicted first. Duplicates made by a migration (`duplicate_keys`) and keys in fro
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from contextlib import suppress
 from heapq import merge
 from itertools import repeat
 from operator import itemgetter
 
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.database import Database
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.replica.locks.table import LockTable
@@ -86,6 +88,10 @@ class EvictionCandidates:
 
     def ranked(self, taken: Collection[DbKey]) -> Iterator[tuple[DbKey, int]]:
         """Yield candidates and their ranks, best first. The caller adds each to `taken` before it asks for the next."""
+        with suppress(ColdReadError):  # the replica has halted
+            yield from self._ranked(taken)
+
+    def _ranked(self, taken: Collection[DbKey]) -> Iterator[tuple[DbKey, int]]:
         exempt = self.duplicate_slots()
         if frozen := self.frozen_slots():
             exempt |= frozen

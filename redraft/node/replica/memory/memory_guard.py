@@ -90,7 +90,7 @@ class MemoryGuard:
     def _limit_keys(self, capacity: int, available: int) -> None:
         keys = self._keys
         room = available - capacity // SHRINK_DIVISOR + max(0, self._cache.resident_bytes - capacity // SPILL_DIVISOR)
-        keys.limit_bytes = min(keys.ceiling_bytes, max(capacity // MIN_KEYS_DIVISOR, keys.resident_bytes + room))
+        keys.set_room(max(capacity // MIN_KEYS_DIVISOR, keys.resident_bytes + room))
         keys.max_dirty_keys = max(MIN_DIRTY_KEYS, capacity // DIRTY_KEY_BYTES // len(self._shards))
         self.keys_limited.emit()
 

@@ -40,7 +40,8 @@ def run_probe(
         keys = [key for call in probe.calls for key in keys_of(speculator.table, *call)]
         request = CopyRequest(dict.fromkeys(keys, DEFAULT_KEY_BYTES), DEFAULT_TOTAL_BYTES)
     if request is not None:
-        _copy_keys(speculator.keyspace, request, budget, probed)
+        with suppress(ColdReadError):  # the replica has halted, and a call that uses the key reports it
+            _copy_keys(speculator.keyspace, request, budget, probed)
     with closing(Trial(speculator, probe.time_ms, probe.seed, probe.level)) as trial:
         for position, (database, argv) in enumerate(probe.calls):
             started_ns = monotonic_ns()
