@@ -479,7 +479,7 @@ class MigrationTask:
         await self._logs.drain()
 
     async def _is_expiring_many(self) -> bool:
-        """Whether active expiry is working off a large backlog. The cut-over would send those keys while writes wait."""
+        """Whether active expiry is reducing a large backlog. The cut-over would send those keys while writes wait."""
         databases = [*self._keyspace.databases.values()]
         if sum([database.count_expired(self._expiry_ms()) for database in databases]) <= FEW_EXPIRED:
             return False
