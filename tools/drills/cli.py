@@ -13,6 +13,7 @@ DRILLS = {
     "cold": "more data than memory, through a kill, a split and a restore",
     "disk": "nodes on small, full disks",
     "growth": "one node of the last release grows to six and shrinks to three, under traffic",
+    "keys": "more keys than memory, under traffic: kills, a replacement, a split, mass expiry and a restore",
     "standby": "a bank and a job queue through switchovers, crashes and a forced promotion",
 }
 

@@ -12,6 +12,8 @@ LARGE_BYTES, LARGE_DIVISOR = 32 << 20, 8
 that its keys may take. Only a large node indexes its images and limits its keys."""
 COUNTED_DIVISOR = 512
 """A database is ignored while its keys and values have less than this fraction of that size."""
+FLUSH_COPIES, MIN_DIRTY_KEYS = 4, 1000
+"""While a key is flushed, its rows take about this multiple of its memory."""
 FITTING_SHARE = 3 / 4
 """Keys that did not fit count as fitting again once they need only this share of the room."""
 SPILLING_DIVISOR = 3
@@ -62,6 +64,11 @@ class KeyTotals:
         room_bytes = min(room_bytes, self.ceiling_bytes)
         self.fits = self.all_bytes <= (room_bytes if self.fits else FITTING_SHARE * room_bytes)
         self.limit_bytes = room_bytes if self.fits else min(room_bytes, self.ceiling_bytes // SPILLING_DIVISOR)
+
+    def limit_flushes(self, flush_bytes: int) -> None:
+        """Update `max_dirty_keys`, given the memory that one flush may use."""
+        mean_bytes = self.resident_bytes // max(1, self.resident_keys)
+        self.max_dirty_keys = max(MIN_DIRTY_KEYS, flush_bytes // (FLUSH_COPIES * max(PER_KEY_BYTES, mean_bytes)))
 
     def measure_small(self, database: CachedDatabase) -> None:
         """Like `measure`, for a database below `counted_bytes`."""

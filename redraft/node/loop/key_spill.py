@@ -23,7 +23,7 @@ log = logging.getLogger("redraft.node")
 
 SLICE_NS, MAX_SLICE_NS = 1_000_000, 20_000_000
 """The time budget per tick. Spilling exceeds it while keys are added faster than that removes them."""
-TICK_DIVISOR = 4
+TICK_DIVISOR = 2
 """A long tick extends the budget to this fraction of its time, or to all of it if keys wait to spill."""
 MAX_STEPS = 64
 """Bounds a slice on a clock that does not advance."""
@@ -31,8 +31,9 @@ STEP_BYTES = 8192
 """Growth by this much adds a step of spilling, which removes several times as much."""
 REST_MS = 1000
 """The pause after a sweep that found no key to spill."""
-OLD_KEYS_PER_FLUSH = 100_000
-"""How many existing keys get their rows from one flush."""
+OLD_KEYS_PER_FLUSH, OLD_KEYS_FACTOR = 500_000, 4
+"""One flush writes the rows of at most so many existing keys, and of at most this multiple of its changed keys. With
+fewer, the index of a fast-growing shard would not be complete in time."""
 
 
 class KeySpill:
@@ -118,6 +119,7 @@ class KeySpill:
         ):
             return False
         databases, totals = keyspace.parts(), self._totals
+        max_old_keys = min(OLD_KEYS_PER_FLUSH, OLD_KEYS_FACTOR * totals.max_dirty_keys)
         if keyspace.key_index_state is KeyIndexState.NONE:
             if totals.loaded_bytes <= totals.large_bytes or self._node.disk.is_short:
                 return False
@@ -126,7 +128,7 @@ class KeySpill:
             if keyspace.cold_store.has_slots:
                 keyspace.begin_key_index()
                 return True
-        elif sum(map(indexing.count_unwritten, databases)) < OLD_KEYS_PER_FLUSH:
+        elif sum(map(indexing.count_unwritten, databases)) < max_old_keys:
             for database in filter(indexing.has_old_keys, databases):
                 indexing.index_old_keys(database)
                 return True

@@ -12,6 +12,10 @@ def _bug(name: str, description: str, change: tuple[str, str, str], *, aim: str 
     return Mutation(name, description, (change,), only="resize_cache flush", shards=shards, profiles=profiles)
 
 
+def _spill_bug(name: str, description: str, change: tuple[str, str, str]) -> Mutation:
+    return _bug(name, description, change, aim="spilled-keys")._replace(only="resize_cache flush kill")
+
+
 CACHE_MUTATIONS = (
     _bug("unload-dirty", "a changed value is unloaded before it is flushed",
          (DATABASE, "key in self.dirty\n            or key in self.dirty_strings", "key in self.dirty_strings")),
@@ -32,4 +36,16 @@ CACHE_MUTATIONS = (
          ("keyspace/flush.py", "self._taken.append(all_keys)", "pass"), aim="full-disks"),
     _bug("cache-misses-flush", "the cache keeps waiting for a flush that has completed",
          ("keyspace/cache/value_cache.py", "self._replacement.awaits_flush = False", "pass")),
+    _spill_bug("deleted-key-returns", "a lookup finds the record of a key whose deletion is not flushed",
+               ("keyspace/spill/stored_keys.py", "if key in index.changes.toggled or (", "if (")),
+    _spill_bug("deleted-key-returns-in-flush", "a lookup finds the record of a key whose deletion is being flushed",
+               ("keyspace/spill/stored_keys.py", "(index.frozen and index.is_toggled(key))", "False")),
+    _spill_bug("stale-spilled-lookup", "a remembered lookup outlives the flush of a change",
+               ("keyspace/spill/spilled_database.py", "self.spill.keys.forget()", "pass")),
+    _spill_bug("spilled-expiry-missed", "a key spills with a deadline below the bound of the others",
+               ("keyspace/spill/residency.py", "min(deadlines, default=None)", "max(deadlines, default=None)")),
+    _spill_bug("stale-deadline-row", "the row of a changed deadline stays in the key index",
+               ("keyspace/spill/row_flush.py", "self._delete_deadlines(key, deadline_of(record))", "pass")),
+    _spill_bug("spilled-key-counted-twice", "a write counts a spilled key as new",
+               ("keyspace/spill/spilled_database.py", "self._bring_back(key)\n        Database.put(", "Database.put(")),
 )  # fmt: skip

@@ -8,6 +8,8 @@ displace the working set. Two figures are tracked:
   their entries. It excludes the largest growth by a single entry; otherwise each write to a value that is larger than
   the budget would cost a flush.
 
+An indexed shard's flush also needs memory for each changed key, so their number is limited too (`keyspace.spill`).
+
 A flush has a fixed cost, so small ones are rate-limited. `node.loop.write_stall` acts on the lag.
 """
 
@@ -16,7 +18,8 @@ from __future__ import annotations
 from contextlib import suppress
 
 from redraft.errors import DiskFullError
-from redraft.keyspace.cache.value_cache import ValueCache
+from redraft.keyspace.cache.value_cache import NO_LIMIT, ValueCache
+from redraft.keyspace.keyspace import KeyIndexState
 from redraft.node.base.state import ShardState
 from redraft.node.connections import NodeConnections
 from redraft.node.replica.flush.flusher import Flusher, Phase
@@ -31,6 +34,8 @@ OVERFULL_FACTOR = 3
 """The surplus, in slacks, at which a replica stops applying entries."""
 EARLY_DIVISOR = 4
 """A flush starts at this fraction of the backlog or surplus that would stall writes."""
+DIRTY_KEYS_FACTOR = 2
+"""Writes stall when this multiple of the keys for a flush is waiting."""
 EXTRA_SLICES = 4
 """Additional time slices per tick for a flush that lags."""
 REST_FACTOR, MIN_REST_FACTOR, REST_MS = 50, 4, 1000
@@ -88,6 +93,8 @@ class FlushPacer:
         surplus = self._surplus_bytes()
         if self._wanted and self._clock.monotonic_ns() // 1_000_000 >= self._rest_until_ms:
             self._flush_wanted()
+        if self._cache.keys.max_dirty_keys < NO_LIMIT and self._has_too_many_dirty_keys():
+            return True
         if self._cache.resident_bytes < limit - limit // 8 or not self._can_shrink():
             return False
         slack = self._slack_bytes()
@@ -98,6 +105,17 @@ class FlushPacer:
         if lag * EARLY_DIVISOR >= 1:
             self._flush_early(is_lagging=2 * lag >= 1, is_backlog_due=waiting * EARLY_DIVISOR >= max_backlog)
         return lag > 1
+
+    def _has_too_many_dirty_keys(self) -> bool:
+        """Whether the keys that wait for the next flushes far exceed the number at which those are due."""
+        max_keys = DIRTY_KEYS_FACTOR * self._cache.keys.max_dirty_keys * len(self._flushers)
+        if not self._can_shrink():
+            return False
+        shards = [shard for shard in self._unflushed if shard.keyspace.key_index_state is not KeyIndexState.NONE]
+        if sum([shard.keyspace.dirty_keys() for shard in shards]) <= max_keys:
+            return False
+        self._flushers[max(shards, key=lambda shard: shard.keyspace.dirty_keys())].request_unless_running()
+        return True
 
     def _flush_early(self, *, is_lagging: bool, is_backlog_due: bool) -> None:
         flushers = self._flushers

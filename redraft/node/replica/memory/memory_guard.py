@@ -24,9 +24,8 @@ SPILL_DIVISOR = 8
 """Keys spill once the cache has shrunk to this fraction of the capacity."""
 MIN_KEYS_DIVISOR, MAX_KEYS_DIVISOR = 32, 2
 """The bounds of the keys' limit, as fractions of the capacity."""
-DIRTY_KEY_BYTES, MIN_DIRTY_KEYS = 8192, 10_000
-"""A large node allows one changed key per so many bytes of capacity, divided among its shards. Until it is flushed, a
-key takes about 500 more bytes, and the keys of two flushes may wait."""
+FLUSH_DIVISOR = 16
+"""The flushes of indexed shards begin when they would need this fraction of the capacity together."""
 FULL_DIVISOR, RECOVERED_DIVISOR = 8, 7
 """Writes are refused when less than the first fraction would be available even then, until the second is."""
 EXHAUSTED_DIVISOR = 32
@@ -91,7 +90,7 @@ class MemoryGuard:
         keys = self._keys
         room = available - capacity // SHRINK_DIVISOR + max(0, self._cache.resident_bytes - capacity // SPILL_DIVISOR)
         keys.set_room(max(capacity // MIN_KEYS_DIVISOR, keys.resident_bytes + room))
-        keys.max_dirty_keys = max(MIN_DIRTY_KEYS, capacity // DIRTY_KEY_BYTES // len(self._shards))
+        keys.limit_flushes(capacity // FLUSH_DIVISOR // len(self._shards))
         self.keys_limited.emit()
 
     def _configure_pages(self) -> None:

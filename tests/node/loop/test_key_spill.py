@@ -1,0 +1,291 @@
+"""Keys leave memory and return without a change to any reply."""
+
+from unittest import mock
+
+import pytest
+
+from redraft.errors import CorruptDataError
+from redraft.keyspace.keyspace import KeyIndexState
+from redraft.keyspace.spill.rows import ROWS_PREFIX
+from redraft.levels import KEY_INDEX
+from redraft.node.loop import key_spill
+from redraft.sharding.migration import task
+from support.fleet import Fleet, say
+from support.shards import OneShardWorld, know_each_other, run_with_jobs
+from support.spilling import lift_key_limit, limit_keys, pass_time, spill_all, spilled_keys
+from support.world import START_MS, World
+
+KEYS = 300
+FAR_MS = START_MS + 1_000_000
+
+
+def fill(client, keys=KEYS, name="k"):
+    client.pipeline(*[f"SET {name}{number} v{number} PXAT {FAR_MS + number % 3}" for number in range(keys)])
+
+
+def keyspace_of(world):
+    return world.node.shards[0].shard.keyspace
+
+
+def scan_all(client, *options):
+    found, cursor = [], b"0"
+    while True:
+        cursor, keys = client("SCAN", cursor, *options)
+        found += keys
+        if cursor == b"0":
+            return found
+
+
+@pytest.fixture
+def world():
+    world = World()
+    fill(world.connect())
+    spill_all(world)
+    assert spilled_keys(world.node) == KEYS
+    return world
+
+
+def test_a_small_node_has_no_key_index():
+    world = World()
+    fill(world.connect())
+    world.node.flush()
+    pass_time(world, 1000)
+    assert world.image.point.keyspace.key_index is None
+    assert not any(key.startswith(ROWS_PREFIX) for key in world.image.records)
+
+
+def test_reads_of_spilled_keys_have_the_usual_replies_and_leave_them_on_disk(world):
+    client = world.connect()
+    names = sorted(b"k%d" % number for number in range(KEYS))
+    assert client.pipeline("DBSIZE", "TYPE k1", "PEXPIRETIME k1", "EXISTS k1 k2 none", "GET k3", "GET none") == [
+        KEYS, b"string", FAR_MS + 1, 2, b"v3", None,
+    ]  # fmt: skip
+    spill_all(world)
+    assert client("KEYS", "*") == sorted(scan_all(client)) == sorted(scan_all(client, "TYPE", "string")) == names
+    assert client("SCAN", 0, "MATCH", "k29?") == [b"0", [b"k29%d" % digit for digit in range(10)]]
+    assert len({client("RANDOMKEY") for _ in range(50)} & {*names}) > 30
+    assert f"db0:keys={KEYS},expires={KEYS},".encode() in client("INFO", "keyspace")
+    assert f"key_cache_spilled_keys:{KEYS}\r".encode() in client("INFO", "memory")
+    client("CONFIG", "SET", "scan-order", "key")
+    assert scan_all(client) == names
+    assert spilled_keys(world.node) == KEYS
+
+
+def test_a_deleted_key_stays_deleted_before_and_after_a_flush_and_a_restart(world):
+    client = world.connect()
+    assert client.pipeline("DEL k1", "RENAME k2 moved", "PEXPIRE k3 1") == [1, b"OK", 1]
+    for step in (lambda: world.advance(5), lambda: spill_all(world), world.restart):
+        step()
+        assert world.connect().pipeline("MGET k1 k2 k3 moved", "KEYS k[123]") == [[None, None, None, b"v2"], []]
+    assert world.connect()("DBSIZE") == KEYS - 2
+
+
+def test_flushdb_and_swapdb_take_spilled_keys_along(world):
+    client = world.connect()
+    assert client.pipeline("SWAPDB 0 1", "GET k1", "SELECT 1", "GET k1", "DBSIZE") == [b"OK", None, b"OK", b"v1", KEYS]
+    assert client.pipeline("FLUSHDB", "GET k2", "DBSIZE") == [b"OK", None, 0]
+    world.node.flush()
+    world.finish()
+    assert world.image.records == {}
+
+
+@pytest.mark.parametrize("change", ["SET k1 other", "DEL k1", "PERSIST k1"])
+def test_a_watch_of_a_spilled_key_sees_changes_but_not_spilling(world, change):
+    client = world.connect()
+    client.pipeline("WATCH k1", "GET k1", "GET k1")
+    spill_all(world)
+    assert client.pipeline("MULTI", "GET k1", "EXEC")[-1] == [b"v1"]
+    client("WATCH", "k1")
+    world.connect().pipeline(change)
+    spill_all(world)
+    assert client.pipeline("MULTI", "GET k1", "EXEC")[-1] is None
+
+
+def test_spilled_keys_with_one_deadline_expire_in_order_in_bounded_steps_with_their_events():
+    world, keys = World(notify_keyspace_events="Ex"), 3000
+    fill(world.connect(), keys)
+    spill_all(world)
+    listener = world.connect()
+    listener("SUBSCRIBE", "__keyevent@0__:expired")
+    database = keyspace_of(world).databases[0]
+    world.clock.ns = 2 * (FAR_MS - START_MS) * 1_000_000
+    with mock.patch.object(database.cold_store, "range_source", wraps=world.image.list_keys) as list_keys:
+        pass_time(world, 3000)
+    expected = sorted((number % 3, b"k%d" % number) for number in range(keys))
+    assert [message[2] for message in listener.replies()] == [key for _, key in expected]
+    assert world.connect()("DBSIZE") == 0
+    assert max(call.args[2] for call in list_keys.call_args_list) < keys
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu", "allkeys-random", "volatile-lru", "volatile-ttl"])
+@pytest.mark.parametrize("name", ["k", "{tag}"])
+def test_spilled_keys_count_against_maxmemory_and_are_evicted(policy, name):
+    world = World(maxmemory_policy=policy)
+    client = world.connect()
+    fill(client, name=name)
+    resident_bytes = keyspace_of(world).memory_bytes()
+    spill_all(world)
+    assert 0.7 < keyspace_of(world).memory_bytes() / resident_bytes < 1.3
+    client("CONFIG", "SET", "maxmemory", keyspace_of(world).memory_bytes() // 3)
+    client("SET", "last", "1")
+    pass_time(world, 1000)
+    assert KEYS // 5 < client("DBSIZE") < KEYS // 2
+
+
+def test_the_counted_size_does_not_drift_as_values_spill_and_return():
+    world = World()
+    client = world.connect()
+    fill(client, 1)
+    client.pipeline(*[f"SADD set m{number}" for number in range(300)], "XADD stream 1-1 f v", "SET s a", "APPEND s bcd")
+    sizes = []
+    for _ in range(3):
+        spill_all(world)
+        assert spilled_keys(world.node) == 4
+        sizes.append(keyspace_of(world).databases[0].footprint.held_bytes)
+        assert client.pipeline("SCARD set", "XLEN stream", "STRLEN s") == [300, 1, 4]
+    assert sizes[0] == sizes[1] == sizes[2]
+
+
+def test_paged_values_field_ttls_and_time_series_stay_in_memory_also_after_a_restart():
+    world = World(paged_value_size=1000)
+    client = world.connect()
+    fill(client)
+    client.pipeline(
+        f"SET paged {'x' * 5000}", "HSET hash f v", "HEXPIRE hash 1000 FIELDS 1 f", "TS.CREATE ts LABELS a b"
+    )
+    spill_all(world)
+    for _ in range(2):
+        assert sorted(keyspace_of(world).databases[0].order.keys_from(b"")) == [b"hash", b"paged", b"ts"]
+        world.restart()
+    assert world.connect().pipeline("STRLEN paged", "TS.QUERYINDEX a=b", "DBSIZE") == [5000, [b"ts"], KEYS + 3]
+
+
+def test_keys_return_in_the_background_and_then_no_command_reads_the_disk(world):
+    lift_key_limit(world.node)
+    pass_time(world, 300)
+    assert spilled_keys(world.node) == 0
+    store = keyspace_of(world).cold_store
+    store.source = store.batch_source = store.range_source = mock.Mock(side_effect=AssertionError)
+    assert world.connect().pipeline("SET new 1", "SET k1 2", "DEL k2 none", "TTL none", "DBSIZE") == [
+        b"OK", b"OK", 1, -2, KEYS,
+    ]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [("SET k1 x", b"OK"), ("SET new x", b"OK"), ("DEL k1", 1), ("PEXPIRETIME k1", FAR_MS + 1), ("GET k1", b"v1")],
+)
+def test_a_slow_disk_delays_only_the_client_that_needs_a_spilled_key(world, line, expected):
+    client, other = world.connect(), world.connect()
+    other("SET", "hot", "1")
+    world.node.memory.prefetcher.latency.forced = True
+    keyspace_of(world).cold_store.source = inline = mock.Mock(side_effect=AssertionError)
+    client.ask(line)
+    world.settle()
+    assert client.replies() == []
+    other.ask("GET hot")
+    world.settle()
+    assert other.replies() == [b"1"]
+    world.finish()
+    assert client.replies() == [expected]
+    inline.assert_not_called()
+
+
+def test_indexing_waits_for_the_feature_level():
+    world = World()
+    with mock.patch.object(key_spill, "KEY_INDEX", KEY_INDEX + 1):
+        fill(world.connect())
+        spill_all(world)
+    assert keyspace_of(world).key_index_state is KeyIndexState.NONE
+    assert spilled_keys(world.node) == 0
+
+
+def test_indexing_continues_after_a_crash_behind_any_flush(monkeypatch):
+    monkeypatch.setattr(key_spill, "OLD_KEYS_PER_FLUSH", 100)
+    world, keys, crashes = World(), 1500, 0
+    fill(world.connect(), keys)
+    while keyspace_of(world).key_index_state is not KeyIndexState.COMPLETE:
+        limit_keys(world.node)
+        world.connect().pipeline(f"DEL k{crashes}", f"PERSIST k{keys - 1 - crashes}", f"SET new{crashes} 1")
+        world.settle()
+        world.run_jobs()  # which checks the rows
+        world.restart()
+        crashes += 1
+    assert 3 < crashes < 20
+    assert spilled_keys(world.node) == keys
+    assert len(scan_all(world.connect(), "COUNT", 100)) == keys
+
+
+def test_a_single_node_stops_instead_of_taking_an_unreadable_key_for_missing(world):
+    store = keyspace_of(world).cold_store
+    store.source = store.batch_source = mock.Mock(side_effect=CorruptDataError("wrong checksum"))
+    with pytest.raises(CorruptDataError, match="keys that are only in its corrupt image: wrong checksum"):
+        world.connect()("EXISTS", "k1")
+
+
+def spilled_fleet(keys=KEYS):
+    fleet = Fleet(world=OneShardWorld)
+    fleet.elect()
+    know_each_other(fleet)
+    say(fleet, fleet[1].connect(), *[f"SET k{number} v{number} PXAT {FAR_MS}" for number in range(keys)])
+    for node in (1, 2):
+        limit_keys(fleet[node].node)
+    run_with_jobs(fleet, 3000)
+    assert [spilled_keys(world.node) for world in fleet.worlds.values()] == [keys, keys, 0]
+    return fleet
+
+
+@pytest.mark.slow(quick_cases=1)
+@pytest.mark.parametrize(
+    "line",
+    ["EXISTS k1", "GET k1", "DEL k1", "SCAN 0", "RANDOMKEY", "WATCH k1", "EVAL return(redis.call('get','k1')) 0"],
+)
+def test_a_replica_that_cannot_read_its_keys_is_repaired_from_another(line):
+    fleet = spilled_fleet()
+    digest = say(fleet, fleet[3].connect(), "DEBUG DIGEST-VALUE k2")
+    image = fleet[1].image
+    damaged = image.records
+
+    def read(*_):
+        raise CorruptDataError("wrong checksum")
+
+    store = keyspace_of(fleet[1]).cold_store
+    with mock.patch.multiple(store, source=read, batch_source=read, range_source=read):
+        replies = say(fleet, fleet[1].connect(), line)
+        is_forwarded = line == "DEL k1" and replies == [1]
+        assert is_forwarded or all(isinstance(reply, Exception) for reply in replies), replies
+        assert fleet[1].node.shards[0].shard.raft.is_halted
+    run_with_jobs(fleet, 6000)
+    assert image.records is not damaged
+    assert say(fleet, fleet[1].connect(), "DEBUG DIGEST-VALUE k2") == digest
+
+
+def test_replicas_with_different_keys_in_memory_agree_after_a_split():
+    fleet = spilled_fleet()
+    say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1")
+    run_with_jobs(fleet, 6000)
+    sizes = {
+        tuple(each.shard.keyspace.databases[0].size for each in world.node.shards) for world in fleet.worlds.values()
+    }
+    assert len(sizes) == 1
+    assert sum(*sizes) == KEYS > max(*sizes)
+    assert len({say(fleet, world.connect(), "DEBUG DIGEST")[0] for world in fleet.worlds.values()}) == 1
+    assert say(fleet, fleet[1].connect(), "MGET k1 k2", "DBSIZE") == [[b"v1", b"v2"], KEYS]
+
+
+def test_a_split_during_a_mass_expiry_seals_its_slots_after_the_backlog(monkeypatch):
+    monkeypatch.setattr(task, "FEW_EXPIRED", 50)
+    monkeypatch.setattr("redraft.node.replica.access.expiry.MIN_KEYS", 1)
+    monkeypatch.setattr("redraft.node.replica.access.expiry.MAX_KEYS", 1)
+    fleet = spilled_fleet()
+    backlogs, cut_over = [], task.MigrationTask._cut_over
+
+    async def counting(migration):
+        backlogs.append(keyspace_of(fleet[1]).databases[0].size)
+        await cut_over(migration)
+
+    monkeypatch.setattr(task.MigrationTask, "_cut_over", counting)
+    say(fleet, fleet[1].connect(), *[f"PEXPIRE k{number} 1" for number in range(KEYS)], "REDRAFT SPLIT 1")
+    run_with_jobs(fleet, 60_000)
+    assert len(backlogs) == 1
+    assert backlogs[0] <= 50

@@ -1,0 +1,179 @@
+"""Check that three nodes with far more keys than fit in memory keep their data and stay within their capacity.
+
+The nodes are filled with sessions that have a TTL. They then go through kill -9, a node replacement, a split, the
+expiry of a tenth of the keys at one instant, and a backup and restore. Meanwhile a client overwrites, deletes and reads
+random keys, and checks every reply. After each stage, the replicas' digests must be equal and DBSIZE exact.
+
+    tools/drill keys --millions 1 --capacity-mb 200
+    tools/drill keys --millions 20 --capacity-mb 1024 --directory /var/tmp
+
+The exit status is 1 if any data differs, or if a node's peak RSS exceeds its capacity and the runtime's allowance.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from itertools import batched
+from pathlib import Path
+from random import Random
+from typing import Any
+
+from benchmarks.common import add_directory_option, add_json_option, positive, temporary_directory, write_json
+from benchmarks.keys import name_of, value_of
+
+from drills.three_nodes import MB, ThreeNodes, execute, info, print_stage, wait_for
+from redraft.server.system.capacity import RUNTIME_BYTES
+
+PIPELINE = 2000
+TRAFFIC_PIPELINE, TRAFFIC_PAUSE_SECONDS = 20, 0.05
+KINDS = 10
+EXPIRING, CHANGING = 0, 1
+"""The remainders of the key numbers that expire together, and of those that the traffic changes."""
+CHANGING_KEYS = 50_000
+SAMPLED_KEYS = 20_000
+
+
+class Sessions:
+    """The data set, and what it must be now."""
+
+    def __init__(self, keys: int) -> None:
+        self.keys = keys
+        self.changed: dict[int, bytes | None] = {}
+        self.expiry_ms = 0
+        """When the expiring keys end; 0 until that is chosen."""
+        self.has_expired = False
+
+    def is_right(self, number: int, reply: Any) -> bool:
+        """Whether a GET has returned what it must."""
+        if number % KINDS == EXPIRING and self.expiry_ms:
+            return reply is None or (reply == value_of(number) and not self.has_expired)
+        return reply == self.changed.get(number, value_of(number))
+
+    def count(self) -> int:
+        expired = len(range(EXPIRING, self.keys, KINDS)) if self.has_expired else 0
+        return self.keys - expired - [*self.changed.values()].count(None)
+
+
+class Drill(ThreeNodes):
+    """The stages, and the traffic beside them."""
+
+    def __init__(self, directory: Path, keys: int, capacity_bytes: int) -> None:
+        super().__init__(directory, keys, ("--memory-capacity", str(capacity_bytes), "--log-retain-bytes", "64mb"))
+        self.sessions = Sessions(keys)
+        self.requests = 0
+        self._random = Random(0)
+        self._fill_seconds = 0.0
+
+    def send(self, commands: list[list[bytes]]) -> list[Any]:
+        """Run a pipeline of idempotent commands at any node that is up."""
+        while True:
+            with suppress(OSError, EOFError, IndexError):
+                return execute(self._random.choice([*self.servers.values()]), commands)
+            time.sleep(0.1)
+
+    def check_reads(self, numbers: Iterable[int]) -> None:
+        for some in batched(numbers, PIPELINE, strict=False):
+            for number, reply in zip(some, self.send([[b"GET", name_of(each)] for each in some]), strict=True):
+                if not self.sessions.is_right(number, reply):
+                    raise AssertionError(f"{name_of(number)!r} is {reply!r}")
+
+    def run_traffic(self, is_done: threading.Event) -> None:
+        random, sessions = self._random, self.sessions
+        changing = range(CHANGING, sessions.keys, KINDS)[:CHANGING_KEYS]
+        while not is_done.wait(TRAFFIC_PAUSE_SECONDS):
+            numbers = random.sample(changing, TRAFFIC_PIPELINE)
+            self.check_reads([*numbers, *random.choices(range(sessions.keys), k=TRAFFIC_PIPELINE)])
+            values = {number: random.choice((None, random.randbytes(100))) for number in numbers}
+            self.send([
+                [b"DEL", name_of(number)] if value is None else [b"SET", name_of(number), value, b"EX", b"86400"]
+                for number, value in values.items()
+            ])  # fmt: skip
+            sessions.changed |= values
+            self.requests += 3 * TRAFFIC_PIPELINE
+
+    # Stages.
+
+    def load(self) -> None:
+        began = time.monotonic()
+        for numbers in batched(range(self.sessions.keys), PIPELINE, strict=False):
+            self.write([[b"SET", name_of(each), value_of(each), b"EX", b"86400"] for each in numbers])
+        self._fill_seconds = time.monotonic() - began
+
+    def rewrite(self) -> None:
+        """Write enough that a node which is down falls behind."""
+        for numbers in batched(range(KINDS - 1, self.sessions.keys, KINDS)[:CHANGING_KEYS], PIPELINE, strict=False):
+            self.write([[b"SET", name_of(each), value_of(each), b"EX", b"86400"] for each in numbers])
+
+    def expire(self) -> None:
+        sessions = self.sessions
+        before = [info(server, "stats", "expired_keys") for server in self.servers.values()]
+        sessions.expiry_ms = int(1000 * (time.time() + 10 + 2 * self._fill_seconds / KINDS))
+        for numbers in batched(range(EXPIRING, sessions.keys, KINDS), PIPELINE, strict=False):
+            self.write([[b"PEXPIREAT", name_of(each), b"%d" % sessions.expiry_ms] for each in numbers])
+        if (seconds := sessions.expiry_ms / 1000 - time.time()) < 0:
+            sys.exit("the deadline has passed before all keys had it")
+        time.sleep(seconds + 0.1)
+        sessions.has_expired = True
+        expected = [count + len(range(EXPIRING, sessions.keys, KINDS)) for count in before]
+        wait_for(
+            "the expiry", lambda: [info(each, "stats", "expired_keys") for each in self.servers.values()] == expected
+        )
+
+    def run_stage(self, stage: Callable[[], None]) -> dict[str, float]:
+        """Run and check one stage. The peak RSS is the maximum since the start of each process."""
+        self.peak_rss_bytes = self.requests = 0
+        began, is_done = time.monotonic(), threading.Event()
+        if stage in (self.fill, self.restore):  # these need keys that do not change
+            stage()
+        else:
+            failures: list[BaseException] = []
+            threading.excepthook = lambda failed: failures.append(failed.exc_value)
+            traffic = threading.Thread(target=self.run_traffic, args=(is_done,), daemon=True)
+            traffic.start()
+            stage()
+            is_done.set()
+            traffic.join()
+            if failures:
+                raise failures[0]
+        seconds = time.monotonic() - began
+        self.keys = self.sessions.count()
+        self.check_reads([*self.sessions.changed, *self._random.choices(range(self.sessions.keys), k=SAMPLED_KEYS)])
+        if (size := self.send([[b"DBSIZE"]])[0]) != self.keys:
+            sys.exit(f"DBSIZE is {size} instead of {self.keys}")
+        wait_for("the replicas to converge", self.has_converged)
+        for server in self.servers.values():
+            self.sample(server)
+        return {
+            "seconds": seconds,
+            "checked_requests": self.requests,
+            "spilled_keys": min(info(each, "memory", "key_cache_spilled_keys") for each in self.servers.values()),
+            "peak_rss_mb": self.peak_rss_bytes / MB,
+        }
+
+
+def main(argv: list[str]) -> int:
+    parser = argparse.ArgumentParser(
+        prog="tools/drill keys", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--millions", type=positive(float), default=20, help="number of keys (default %(default)s)")
+    parser.add_argument("--capacity-mb", type=positive(int), default=1024, help="of each node (default %(default)s)")
+    add_directory_option(parser)
+    add_json_option(parser)
+    options = parser.parse_args(argv)
+    if options.millions < 0.01:
+        parser.error("--millions must be at least 0.01")
+    results, max_rss_mb = {}, options.capacity_mb + RUNTIME_BYTES / MB
+    with temporary_directory(options.directory) as name:
+        drill = Drill(Path(name), int(options.millions * 1e6), options.capacity_mb * MB)
+        print(f"{drill.keys} keys, bound: {max_rss_mb:.0f} MB of RSS")
+        with drill.stopping():
+            for stage in (drill.fill, drill.crash, drill.replace, drill.split, drill.expire, drill.restore):
+                found = results[stage.__name__] = drill.run_stage(stage)
+                print_stage(stage.__name__, found, is_ok=found["peak_rss_mb"] <= max_rss_mb)
+    write_json(options.json, results)
+    return int(any(found["peak_rss_mb"] > max_rss_mb for found in results.values()))
