@@ -476,7 +476,7 @@ _EFFECTIVE = (
 
     _row(MEMORY, "value-cache-size", MemoryOrAuto(1), "auto",
          "Memory for values on this node. Beyond it, the least recently used values stay on disk and are read on "
-         "demand; no key is lost. auto is a third of memory-capacity. Keys always stay in memory."),
+         "demand; no key is lost. auto is a third of memory-capacity. Keys leave memory only when it is short."),
     _row(MEMORY, "paged-value-size", Memory(1), "1mb",
          "A value that takes more memory than this is stored in pages, which are read and flushed separately."),
     _row(MEMORY, "page-size", Memory(64, 1 << 20), "8kb",

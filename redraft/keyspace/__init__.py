@@ -13,4 +13,6 @@ Design:
   single dict until resizing stalls the node. A slot index gives SCAN a stateless cursor, and a lazily sorted index
   makes a prefix search proportional to its result.
 * An image is ordered by database generation and slot. FLUSHDB and SWAPDB touch no key, and a slot range is a key range.
+* The dicts need not hold everything. `cache` leaves values in the image, and `spill` whole keys. Code outside this
+  package therefore uses only the methods of `Database`.
 """

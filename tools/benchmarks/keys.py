@@ -37,7 +37,6 @@ from support.processes import Connection, free_port
 from support.releases import find_server
 
 WRITE_PIPELINE, READ_PIPELINE = 2000, 100
-READ_SECONDS = 10
 NOISE = Random(0).randbytes(1 << 20).hex().encode()
 SET = b"*5\r\n$3\r\nSET\r\n$24\r\n%b\r\n$100\r\n%b\r\n$2\r\nEX\r\n$5\r\n86400\r\n"
 GET = b"*2\r\n$3\r\nGET\r\n$24\r\n%b\r\n"
@@ -99,17 +98,18 @@ def load(link: socket.socket, pid: int, numbers: range) -> float:
     return (cpu_seconds(pid) - before) * 1e6 / len(numbers)
 
 
-def wait_quiet(pid: int) -> None:
-    used = -1.0
-    while (now := cpu_seconds(pid)) - used > 0.5:
+def wait_quiet(pid: int, seconds: float) -> None:
+    """Wait until a process has used at most a tenth of a core for this long."""
+    used = -seconds
+    while (now := cpu_seconds(pid)) - used > seconds / 10:
         used = now
-        time.sleep(5)
+        time.sleep(seconds)
 
 
-def read(link: socket.socket, keys: int) -> float:
+def read(link: socket.socket, keys: int, min_seconds: float) -> float:
     """Return the random GETs per second."""
     random, count, began = Random(1), 0, time.monotonic()
-    while (seconds := time.monotonic() - began) < READ_SECONDS:
+    while (seconds := time.monotonic() - began) < min_seconds:
         some = random.choices(range(keys), k=READ_PIPELINE)
         expected = b"".join([b"$100\r\n%b\r\n" % value_of(each) for each in some])
         exchange(link, b"".join([GET % name_of(each) for each in some]), expected)
@@ -117,13 +117,13 @@ def read(link: socket.socket, keys: int) -> float:
     return count / seconds
 
 
-def measure(command: list[str], directory: Path, keys: int) -> Result:
+def measure(command: list[str], directory: Path, keys: int, read_seconds: float) -> Result:
     port, last = free_port(), keys - 1
     command = [*command, "--dir", str(directory)]
     with serving(command, port, name_of(0)) as pid, socket.create_connection(("127.0.0.1", port)) as link:
         costs = [load(link, pid, range(keys * quarter // 4, keys * (quarter + 1) // 4)) for quarter in range(4)]
-        wait_quiet(pid)
-        rate = read(link, keys)
+        wait_quiet(pid, read_seconds / 2)
+        rate = read(link, keys, read_seconds)
         peak_kb = int(re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[0])
     disk_bytes = sum(path.stat().st_size for path in directory.rglob("*") if path.is_file())
     began = time.monotonic()
@@ -134,10 +134,23 @@ def measure(command: list[str], directory: Path, keys: int) -> Result:
     return Result(costs, peak_kb / 1024, rate, seconds, disk_bytes / (1 << 20))
 
 
+def table(results: dict[str, Result]) -> str:
+    header = ["Server", "µs per new key, by quarter", "Peak RSS (MB)", "Random GET/s", "Restart (s)", "Disk (MB)"]
+    rows = [
+        [
+            label, ", ".join(f"{cost:.0f}" for cost in each.us_per_key), f"{each.peak_mb:,.0f}",
+            f"{each.gets_per_second:,.0f}", f"{each.restart_seconds:.2f}", f"{each.disk_mb:,.0f}",
+        ]
+        for label, each in results.items()
+    ]  # fmt: skip
+    return markdown_table(header, rows)
+
+
 def main(argv: list[str]) -> None:
     parser = make_parser("keys", __doc__)
     parser.add_argument("--millions", type=positive(float), default=8, help="number of keys (default %(default)s)")
     parser.add_argument("--capacity", default="1gb", help="the node's memory-capacity (default %(default)s)")
+    parser.add_argument("--read-seconds", type=positive(float), default=10, help="(default %(default)s)")
     add_directory_option(parser)
     add_json_option(parser)
     options = parser.parse_args(argv)
@@ -149,14 +162,6 @@ def main(argv: list[str]) -> None:
     results: dict[str, Result] = {}
     for label, command in commands.items():
         with temporary_directory(options.directory) as name:
-            results[label] = measure(command, Path(name), max(4, int(options.millions * 1e6)))
-    header = ["Server", "µs per new key, by quarter", "Peak RSS (MB)", "Random GET/s", "Restart (s)", "Disk (MB)"]
-    rows = [
-        [
-            label, ", ".join(f"{cost:.0f}" for cost in each.us_per_key), f"{each.peak_mb:,.0f}",
-            f"{each.gets_per_second:,.0f}", f"{each.restart_seconds:.2f}", f"{each.disk_mb:,.0f}",
-        ]
-        for label, each in results.items()
-    ]  # fmt: skip
-    print(markdown_table(header, rows))
+            results[label] = measure(command, Path(name), max(4, int(options.millions * 1e6)), options.read_seconds)
+    print(table(results))
     write_json(options.json, {label: each._asdict() for label, each in results.items()})

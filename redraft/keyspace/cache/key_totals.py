@@ -52,6 +52,11 @@ class KeyTotals:
         self.spills = 0
         """How often a key has left memory."""
 
+    @property
+    def is_spilling_near(self) -> bool:
+        """Whether all keys would take at least half of their limit."""
+        return 2 * self.all_bytes >= self.limit_bytes
+
     def set_ceiling(self, limit_bytes: int) -> None:
         """Set the most that the keys may take, and the thresholds that follow from it."""
         self.ceiling_bytes = self.limit_bytes = min(limit_bytes, self.max_limit_bytes)

@@ -11,7 +11,7 @@ feature that is not in use costs a request nothing.
 | Before proposing | `dispatch` | Woken sessions, shared batches, the coordinator |
 | Propose, persist, apply | `groups`, `persisted`, `applied` | Only the Raft groups that have had input |
 | Before sending | `collect`, `send` | Gathered replies, invalidations, request tracing |
-| After sending | `background`, `end` | Flushes, the value cache, indexing |
+| After sending | `background`, `end` | Flushes, the value cache, spilling keys, indexing |
 
 A task may have a predicate that says whether it has work. It stays scheduled while that holds, and the simulator fails
 if the predicate holds for a task that is not scheduled. What no event reports, such as free disk space, is measured by

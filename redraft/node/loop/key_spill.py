@@ -28,7 +28,7 @@ TICK_DIVISOR = 2
 MAX_STEPS = 64
 """Bounds a slice on a clock that does not advance."""
 STEP_BYTES = 8192
-"""Growth by this much adds a step of spilling, which removes several times as much."""
+"""Growth by this much adds a step of spilling or of urgent indexing, which covers several times as much."""
 REST_MS = 1000
 """The pause after a sweep that found no key to spill."""
 OLD_KEYS_PER_FLUSH, OLD_KEYS_FACTOR = 500_000, 4
@@ -69,8 +69,12 @@ class KeySpill:
 
     def _step(self) -> None:
         monotonic_ns, totals = self._node.clock.monotonic_ns, self._totals
-        for _ in range((totals.resident_bytes - self._last_bytes) // STEP_BYTES):
+        steps = (totals.resident_bytes - self._last_bytes) // STEP_BYTES
+        for _ in range(steps):
             if totals.resident_bytes <= self._last_bytes or not self._spill():
+                break
+        for _ in range(min(steps, MAX_STEPS) if totals.is_spilling_near else 0):
+            if not self._index():
                 break
         now_ns = monotonic_ns()
         share_ns = (now_ns - self._node.steady_ms * 1_000_000) // (TICK_DIVISOR if totals.fits else 1)
@@ -123,7 +127,7 @@ class KeySpill:
         if keyspace.key_index_state is KeyIndexState.NONE:
             if totals.loaded_bytes <= totals.large_bytes or self._node.disk.is_short:
                 return False
-            if (keyspace.imported_bytes or flusher.may_share_files) and 2 * totals.all_bytes < totals.limit_bytes:
+            if (keyspace.imported_bytes or flusher.may_share_files) and not totals.is_spilling_near:
                 return False  # the first flush after a migration is cheaper without rows
             if keyspace.cold_store.has_slots:
                 keyspace.begin_key_index()

@@ -35,6 +35,9 @@ class OutOfMemory:
         """Update whether locally led shards accept writes that add data."""
         node = self._node
         node.memory.guard.measure()
+        if node.memory.guard.is_full and not node.is_memory_full:
+            node.process.release_memory()  # the buffers of past flushes and compactions may be all that is lacking
+            node.memory.guard.measure()
         if node.memory.guard.is_full != node.is_memory_full:
             node.is_memory_full = node.memory.guard.is_full
             node.limits_changed.emit()

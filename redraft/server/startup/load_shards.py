@@ -1,7 +1,8 @@
 """Loads the shards' images at startup, within the node's memory.
 
-How much the keys need is known only once they are loaded. If they leave too little beside the cached values, loading
-starts again with all values cold. Otherwise a node that had shrunk its cache could not restart.
+An image with a key index loads only its pinned keys (`keyspace.spill`). How much the keys of any other need is known
+only once they are loaded. If they leave too little beside the cached values, loading starts again with all values cold.
+Otherwise a node that had shrunk its cache could not restart.
 """
 
 from __future__ import annotations

@@ -8,6 +8,7 @@ from typing import Any
 
 from sim.measurements import scale_out, scale_report
 
+from benchmarks import keys as many_keys
 from benchmarks.clients import plot as plot_against_clients
 from benchmarks.common import UNSUPPORTED, markdown_table
 from benchmarks.heavy import REDIS, REDRAFT, worst_cases
@@ -231,6 +232,10 @@ def cold(found: Json) -> str:
         f"RSS peaks at {peak_mb:,.0f} MB. Loading takes {found['load, s']:.0f} s and writes "
         f"{found['bytes written per byte loaded']:.1f} bytes per byte; a restart takes {found['restart, s']:.1f} s."
     )
+
+
+def keys(found: Json) -> str:
+    return many_keys.table({label: many_keys.Result(**each) for label, each in found.items()})
 
 
 def large_values(found: Json) -> str:

@@ -36,6 +36,8 @@ EARLY_DIVISOR = 4
 """A flush starts at this fraction of the backlog or surplus that would stall writes."""
 DIRTY_KEYS_FACTOR = 2
 """Writes stall when this multiple of the keys for a flush is waiting."""
+INDEXING_DIVISOR = 8
+"""They stall at this fraction of that while keys that do not fit wait for a key index, so that it overtakes them."""
 EXTRA_SLICES = 4
 """Additional time slices per tick for a flush that lags."""
 REST_FACTOR, MIN_REST_FACTOR, REST_MS = 50, 4, 1000
@@ -108,10 +110,13 @@ class FlushPacer:
 
     def _has_too_many_dirty_keys(self) -> bool:
         """Whether the keys that wait for the next flushes far exceed the number at which those are due."""
-        max_keys = DIRTY_KEYS_FACTOR * self._cache.keys.max_dirty_keys * len(self._flushers)
+        totals = self._cache.keys
+        max_keys = DIRTY_KEYS_FACTOR * totals.max_dirty_keys * len(self._flushers)
         if not self._can_shrink():
             return False
         shards = [shard for shard in self._unflushed if shard.keyspace.key_index_state is not KeyIndexState.NONE]
+        if not totals.fits and any(shard.keyspace.key_index_state is KeyIndexState.BUILDING for shard in shards):
+            max_keys //= INDEXING_DIVISOR
         if sum([shard.keyspace.dirty_keys() for shard in shards]) <= max_keys:
             return False
         self._flushers[max(shards, key=lambda shard: shard.keyspace.dirty_keys())].request_unless_running()
