@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sys import getsizeof
+from sys import getrefcount, getsizeof
 from typing import Any
 
 import pytest
@@ -284,3 +284,11 @@ def test_an_empty_keyspace_adopts_generations_except_those_it_dropped() -> None:
     keyspace.flush_all()
     assert keyspace.generations == [1, 9, 10]
     keyspace.check()
+
+
+def test_a_deleted_string_is_freed_before_the_next_flush() -> None:
+    database, value = keyspace_of({b"k": b""}).databases[0], bytes(range(100))
+    references = getrefcount(value)
+    database.replace_all([b"k"], [value])
+    database.delete(b"k")
+    assert getrefcount(value) == references

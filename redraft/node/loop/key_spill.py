@@ -161,7 +161,8 @@ class KeySpill:
         return True
 
     def _choose_keys(self) -> bool:
-        spilled = self._totals.spilled
+        totals = self._totals
+        spilled = totals.spilled
         for database in [*spilled]:
             if not (isinstance(database, SpilledDatabase) and database.spilled):
                 del spilled[database]
@@ -169,7 +170,7 @@ class KeySpill:
                     database.settle()
                 if not spilled:
                     log.info("all keys are in memory")
-            elif self._totals.fits and self._is_served(database):
+            elif totals.fits and totals.all_bytes <= totals.limit_bytes and self._is_served(database):
                 keys = residency.keys_to_warm(database)
                 self._warming = database, keys
                 prefetcher = self._node.memory.prefetcher

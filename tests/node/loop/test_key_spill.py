@@ -289,3 +289,20 @@ def test_a_split_during_a_mass_expiry_seals_its_slots_after_the_backlog(monkeypa
     run_with_jobs(fleet, 60_000)
     assert len(backlogs) == 1
     assert backlogs[0] <= 50
+
+
+def test_writes_wait_while_the_changed_keys_are_too_many_for_the_next_flush():
+    world = World(memory_capacity=8_000_000)
+    client = world.connect()
+    fill(client)
+    spill_all(world)
+    max_keys = world.node.memory.value_cache.keys.max_dirty_keys
+    batches = 0
+    while batches < 100 and client.pipeline(*[f"SET new{batches}:{number} v" for number in range(100)]):
+        batches += 1
+        world.node.raft_tick()
+        world.settle()
+    assert max_keys < 100 * batches < 4 * max_keys
+    assert world.connect()("GET new0:0") == b"v"
+    world.finish()
+    assert client.replies() == [b"OK"] * 100

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from redraft.error_codes import NODE_FULL
+from redraft.levels import KEY_INDEX
+from redraft.node.loop import key_spill
 from support.fleet import RAFT_TICK_MS, say
 from support.shards import fleet_of_two_shards
 from support.world import World
@@ -26,7 +28,8 @@ class Heap:
 
 
 @pytest.mark.slow
-def test_the_cache_shrinks_before_writes_are_refused_and_deleting_helps() -> None:
+def test_the_cache_shrinks_before_writes_are_refused_and_deleting_helps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(key_spill, "KEY_INDEX", KEY_INDEX + 1)  # keys cannot spill
     world = World(memory_capacity=CAPACITY)
     heap, client, cache = Heap(world), world.connect(), world.node.memory.value_cache
     keys = [str(number).zfill(10_000) for number in range(300)]
@@ -46,6 +49,18 @@ def test_the_cache_shrinks_before_writes_are_refused_and_deleting_helps() -> Non
     assert client("DEL", *keys) == count
     assert write("small") == b"OK"
     assert cache.limit_bytes == CAPACITY // 3
+
+
+@pytest.mark.slow
+def test_keys_spill_instead_and_no_write_is_refused() -> None:
+    world = World(memory_capacity=CAPACITY)
+    heap, client = Heap(world), world.connect()
+    for number in range(300):
+        world.node.raft_tick()
+        world.finish()
+        assert client("SET", str(number).zfill(10_000), "v" * 10_000) == b"OK"
+    assert heap.size_bytes < 0.8 * CAPACITY
+    assert client("DBSIZE") == 300
 
 
 @pytest.mark.parametrize("full", [1, 3])
@@ -75,3 +90,13 @@ def test_cold_values_count_against_maxmemory_but_not_against_the_write_limit(bud
         world.finish()
     client("CONFIG", "SET", "maxmemory", CAPACITY)
     assert "maxmemory" in str(client("SET a 1"))
+
+
+def test_a_node_releases_free_memory_before_it_refuses_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, free_bytes = World(memory_capacity=CAPACITY), [0]
+    world.node.clients.limits.measure_free = lambda capacity: free_bytes[-1]
+    monkeypatch.setattr(type(world.node.process), "release_memory", lambda process: free_bytes.append(CAPACITY))
+    world.node.raft_tick()
+    world.settle()
+    assert free_bytes == [0, CAPACITY]
+    assert world.connect()("SET k v") == b"OK"

@@ -28,3 +28,10 @@ def test_a_run_with_cold_values_passes_and_its_checks_do_not_affect_it(monkeypat
     monkeypatch.setattr("sim.checkers.invariants.CHECK_EVERY", 50)
     again = run(2, 8, shards=2, copies=0)
     assert (again.violation, again.digest, again.cache) == ("", outcome.digest, outcome.cache)
+
+
+def test_a_run_with_spilled_keys_passes() -> None:
+    use_profiles(["light", "spilled-keys"])
+    outcome = run(2, 8, shards=2, copies=0)
+    assert not outcome.violation, outcome.violation
+    assert outcome.cache["spills"]
