@@ -431,8 +431,8 @@ def randomkey(context: Context, argv: list[bytes]) -> Any:
 
 
 def _visible_keys(context: Context, hidden: frozenset[int]) -> Iterator[bytes]:
-    """Iterate over some of the keys that clients can see, at least one if there is any. It avoids passing over millions
-    of expired or hidden keys."""
+    """Iterate over some of the keys that clients can see, at least one if there is any. It passes over expired keys
+    only if no other key has a deadline, and some may have none."""
     db = context.db
     if not hidden:
         yield from db.unexpired(

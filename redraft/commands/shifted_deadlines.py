@@ -42,7 +42,7 @@ class _ShiftedDeadlines:
         self._keyspace = keyspace = context.keyspace
         self._context, self._slots = context, slots
         self._numbers = {database: number for number, database in keyspace.databases.items()}
-        copies = {each: each.maybe_copy_deadlines() for each in keyspace.parts()}
+        copies = {database: database.maybe_copy_deadlines() for database in keyspace.parts()}
         self._deadlines = {database: copy for database, copy in copies.items() if copy is not None}
         self._hashes = {each: {*each.field_deadlines.firsts} for each in self._numbers if each.field_deadlines.size}
         """Those that have yet to be encoded."""

@@ -400,11 +400,11 @@ class Flush:
         self.parts = sorted(parts, key=lambda part: part.prefix)
         self._pages = pages
         self.rows = {
-            prefix_of(each.generation, has_slots=True): RowFlush(
-                each.generation, index, writer, partial(value_size, each)
+            prefix_of(database.generation, has_slots=True): RowFlush(
+                database.generation, index, writer, partial(value_size, database)
             )
-            for each in databases
-            if has_rows and (index := each.stored_index) is not None
+            for database in databases
+            if has_rows and (index := database.stored_index) is not None
         }
         """The changes to the key index, by image key prefix."""
         self._work = chain(

@@ -69,7 +69,7 @@ def of_entry(keyspace: Keyspace, table: CommandTable, data: bytes) -> list[ColdK
 def _of_expiry_cycles(keyspace: Keyspace, data: bytes) -> list[ColdKey]:
     time_ms = entry.header(data).time_ms
     databases = keyspace.databases
-    may_read = any(each.spilled or each.field_deadlines.has_expired(time_ms) for each in databases.values())
+    may_read = any(database.spilled or database.field_deadlines.has_expired(time_ms) for database in databases.values())
     if not may_read or b"REAP" not in data:
         return []
     found: list[ColdKey] = []

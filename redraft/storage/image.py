@@ -430,7 +430,10 @@ class Image:
         # Only the meta record follows the last generation's parts.
         ranges = [(each.to_bytes(4), META_KEY if each == 0xFFFFFFFF else (each + 1).to_bytes(4)) for each in prefixes]
         if has_rows:
-            ranges += [(ROWS_PREFIX + each.to_bytes(4), ROWS_PREFIX + (each + 1).to_bytes(4)) for each in generations]
+            ranges += [
+                (ROWS_PREFIX + generation.to_bytes(4), ROWS_PREFIX + (generation + 1).to_bytes(4))
+                for generation in generations
+            ]
         self._delete_ranges(ranges)
 
     def drop_contents(self) -> None:

@@ -72,7 +72,7 @@ class KeyTotals:
 
     def limit_flushes(self, flush_bytes: int) -> None:
         """Update `max_dirty_keys`, given the memory that one flush may use."""
-        mean_bytes = self.resident_bytes // max(1, self.resident_keys)
+        mean_bytes = self.all_bytes // max(1, sum([database.size for database in self.sizes]))
         self.max_dirty_keys = max(MIN_DIRTY_KEYS, flush_bytes // (FLUSH_COPIES * max(PER_KEY_BYTES, mean_bytes)))
 
     def measure_small(self, database: CachedDatabase) -> None:

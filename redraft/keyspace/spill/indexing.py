@@ -45,7 +45,7 @@ def resume(database: Database, summary: Summary | None, pinned: list[bytes], *, 
     """Like `begin`, for a database that was just loaded. `pinned` has the image keys of all loaded pinned records."""
     index = begin(database, is_usable=is_usable)
     prefix = prefix_of(database.generation, has_slots=True)
-    index.pinned = {key_of(each, has_slots=True) for each in pinned if each.startswith(prefix)}
+    index.pinned = {key_of(name, has_slots=True) for name in pinned if name.startswith(prefix)}
     if summary is not None:
         index.indexed_to = summary.indexed_to
         if summary.indexed_to == POSITIONS:
@@ -143,7 +143,7 @@ def pinned_records(
     summaries: Summaries, read: Callable[[bytes], bytes | None], list_rows: RangeSource
 ) -> Iterator[tuple[bytes, bytes]]:
     """The records of an image's pinned keys, in order. Raises CorruptDataError, StorageError."""
-    for generation in sorted(summaries, key=lambda each: row_prefix(each, Order.PINNED)):
+    for generation in sorted(summaries, key=lambda number: row_prefix(number, Order.PINNED)):
         prefix = start = row_prefix(generation, Order.PINNED)
         image_keys: list[bytes] = []
         while rows := list_rows(start, rows_end(generation, Order.PINNED), PINNED_PAGE):

@@ -6,8 +6,8 @@ Both sides are read a page at a time, and from a position. So a key may return t
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator
-from itertools import islice, starmap, takewhile
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import accumulate, islice, starmap, takewhile
 from random import Random
 
 from redraft.ids import SLOT_COUNT
@@ -62,6 +62,19 @@ def _merge(readers: Iterable[Reader], start: bytes) -> Iterator[list[bytes]]:
         yield entries[: bisect_left(entries, start)]
 
 
+class SlotWeights:
+    """The slots that have keys, weighted by their numbers."""
+
+    def __init__(self, counts: Mapping[int, int]) -> None:
+        self._slots = sorted(counts)
+        self._totals = list(accumulate(map(counts.__getitem__, self._slots)))
+
+    def random_position(self, random: Random) -> int:
+        """A scan position in a slot that is chosen by its weight."""
+        (slot,) = random.choices(self._slots, cum_weights=self._totals)
+        return slot << CRC_BITS | random.getrandbits(CRC_BITS)
+
+
 class MergedOrders:
     """The three orders of one database's keys. Its methods raise ColdReadError, StorageError."""
 
@@ -76,11 +89,14 @@ class MergedOrders:
         """Times at which no row has a deadline, up to the next that one has."""
         self._emptied = position_entry(0)
         """The slot of this position entry has no spilled key before it."""
+        self._sampled_slots: SlotWeights | None = None
+        """The weights at the first sample since the last flush."""
 
     def on_flushed(self) -> None:
         """Forget what is known about the rows."""
         self._is_first_exact = False
         self._no_deadlines = range(0)
+        self._sampled_slots = None
 
     def on_spilled(self, keys: list[bytes], first: Position | None) -> None:
         """Note that keys have spilled. `first` is the earliest deadline among them, with its key."""
@@ -132,16 +148,14 @@ class MergedOrders:
 
     def random_position(self, random: Random) -> int:
         """A position in a slot that is chosen by its number of keys. The database must not be empty."""
-        counts = self._database.count_by_slot()
-        slots = sorted(counts)
-        (slot,) = random.choices(slots, list(map(counts.__getitem__, slots)))
-        return slot << CRC_BITS | random.getrandbits(CRC_BITS)
+        return SlotWeights(self._database.count_by_slot()).random_position(random)
 
     def sample_spilled(self, random: Random, count: int) -> list[bytes]:
         """Up to `count` spilled keys that follow a random position. Positions are hashes, so these are a fair sample.
         There may be none if most keys are in memory."""
         found: list[bytes] = []
-        start = position_entry(self.random_position(random))
+        self._sampled_slots = self._sampled_slots or SlotWeights(self._database.count_by_slot())
+        start = position_entry(self._sampled_slots.random_position(random))
         for _ in range(SAMPLED_PAGES):
             entries, following = self._spilled_positions(start, POSITIONS, 2 * count, is_deleting=False)
             found += entries

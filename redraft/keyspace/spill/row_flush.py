@@ -107,7 +107,7 @@ class RowFlush(RecordWriter):
         self._pinned_tags = pinned_tags()
         frozen = self._frozen = index.frozen
         self._toggled = (
-            frozen[0].toggled if len(frozen) == 1 else set[bytes]().union(*[each.toggled for each in frozen])
+            frozen[0].toggled if len(frozen) == 1 else set[bytes]().union(*[changes.toggled for changes in frozen])
         )
         self._outdated = [changes.outdated for changes in frozen if changes.outdated]
         self._old_keys: dict[bytes, OldKey] = {}

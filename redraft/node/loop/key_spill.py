@@ -112,7 +112,8 @@ class KeySpill:
         if not totals.unindexed or node.config.metadata.level < KEY_INDEX or node.loading:
             return False
         stores = {database.cold_store for database in totals.unindexed}
-        return any(self._index_shard(each) for each in node.shards if each.shard.keyspace.cold_store in stores)
+        shards = [shard_ctx for shard_ctx in node.shards if shard_ctx.shard.keyspace.cold_store in stores]
+        return any(map(self._index_shard, shards))
 
     def _index_shard(self, shard_ctx: ShardContext) -> bool:
         keyspace, flusher = shard_ctx.shard.keyspace, shard_ctx.flusher

@@ -16,6 +16,9 @@ from redraft.node.shard_context import ShardContext
 
 log = logging.getLogger("redraft.node")
 
+RELEASE_INTERVAL_MS = 1000
+"""Releasing free memory blocks the node, for up to a few hundred milliseconds."""
+
 
 class OutOfMemory:
     """Tracks the nodes that are out of memory and updates the shards' write quotas."""
@@ -23,6 +26,7 @@ class OutOfMemory:
     def __init__(self, node: NodeResources[ShardContext]) -> None:
         self._node = node
         self._full: list[NodeId] = []
+        self._next_release_ms = 0
         node.limits_changed.subscribe(node.scheduler.periodic(self.tick, after_writes=True))
         node.scheduler.applied.task(self._measure_during_replay, lambda: node.loading)()
 
@@ -35,7 +39,8 @@ class OutOfMemory:
         """Update whether locally led shards accept writes that add data."""
         node = self._node
         node.memory.guard.measure()
-        if node.memory.guard.is_full and not node.is_memory_full:
+        if node.memory.guard.is_full and not node.is_memory_full and node.steady_ms >= self._next_release_ms:
+            self._next_release_ms = node.steady_ms + RELEASE_INTERVAL_MS
             node.process.release_memory()  # the buffers of past flushes and compactions may be all that is lacking
             node.memory.guard.measure()
         if node.memory.guard.is_full != node.is_memory_full:

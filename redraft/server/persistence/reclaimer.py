@@ -76,7 +76,8 @@ def _live_bytes(keyspace: Keyspace) -> int:
     keyspace.memory_bytes()  # which measures the collections that have changed
     databases = keyspace.parts()
     records_bytes = [
-        each.footprint.key_bytes + each.footprint.held_bytes + RECORD_BYTES * each.size for each in databases
+        database.footprint.key_bytes + database.footprint.held_bytes + RECORD_BYTES * database.size
+        for database in databases
     ]
     return sum(records_bytes) + sum(map(rows_bytes, databases))
 

@@ -242,7 +242,8 @@ def _has_rows(source: ImageSource) -> bool:
 def _add_key_index(storage: DiskShardStorage, point: FlushPoint) -> None:
     """Index the new image, since its keys may not fit in memory. Raises StorageError."""
     generations = {
-        prefix_of(each, has_slots=True): each for each in (*point.keyspace.generations, idempotency.GENERATION)
+        prefix_of(generation, has_slots=True): generation
+        for generation in (*point.keyspace.generations, idempotency.GENERATION)
     }
     builder = IndexBuilder(storage.read)
 

@@ -483,10 +483,10 @@ class MigrationTask:
         databases = [*self._keyspace.databases.values()]
         if sum([database.count_expired(self._expiry_ms()) for database in databases]) <= FEW_EXPIRED:
             return False
-        before = sum([database.expired for database in databases])
+        before = sum([database.deadlines.size for database in databases])
         await self._logs.wait_for(sleep(self._node, EXPIRY_WAIT_MS))
         self._check_not_aborted()
-        return sum([database.expired for database in databases]) > before
+        return sum([database.deadlines.size for database in databases]) < before
 
     def _has_paged_changes(self, *, are_patches_long: bool) -> bool:
         """Whether sending the changed paged values may take many chunks."""

@@ -95,7 +95,7 @@ class FlushPacer:
         surplus = self._surplus_bytes()
         if self._wanted and self._clock.monotonic_ns() // 1_000_000 >= self._rest_until_ms:
             self._flush_wanted()
-        if self._cache.keys.max_dirty_keys < NO_LIMIT and self._has_too_many_dirty_keys():
+        if self._cache.keys.max_dirty_keys < NO_LIMIT and self._flush_excess_keys():
             return True
         if self._cache.resident_bytes < limit - limit // 8 or not self._can_shrink():
             return False
@@ -108,8 +108,8 @@ class FlushPacer:
             self._flush_early(is_lagging=2 * lag >= 1, is_backlog_due=waiting * EARLY_DIVISOR >= max_backlog)
         return lag > 1
 
-    def _has_too_many_dirty_keys(self) -> bool:
-        """Whether the keys that wait for the next flushes far exceed the number at which those are due."""
+    def _flush_excess_keys(self) -> bool:
+        """Request a flush if the changed keys far exceed the number at which one is due. Returns whether they do."""
         totals = self._cache.keys
         max_keys = DIRTY_KEYS_FACTOR * totals.max_dirty_keys * len(self._flushers)
         if not self._can_shrink():

@@ -487,14 +487,14 @@ class Flusher:
 
     def _due(self) -> bool:
         """Whether enough was logged, or enough keys are dirty, to begin a flush."""
-        logged = self._shard.logged_bytes_since_flush - self._shard.keyspace.imported_bytes
-        settings = self._node.settings
+        logged, keyspace, settings = self._unflushed_bytes(), self._shard.keyspace, self._node.settings
         if logged >= settings.flush_log_bytes:
             return True
         allowance = min(RECOUNT_BYTES, settings.flush_dirty_keys, settings.flush_log_bytes - logged)
-        self.recount_at_bytes = 0 if self._shard.keyspace.imported_bytes else logged + allowance
+        # A small entry can expire many spilled keys, which then take memory until the flush.
+        self.recount_at_bytes = 0 if keyspace.imported_bytes or keyspace.has_spilled_keys() else logged + allowance
         self._retention.set_unflushed(self._log, max(0, logged))
-        return self._shard.keyspace.dirty_keys() >= self._shard.keyspace.max_dirty_keys(settings.flush_dirty_keys)
+        return keyspace.dirty_keys() >= keyspace.max_dirty_keys(settings.flush_dirty_keys)
 
     def _reset_triggers(self) -> None:
         self.recount_at_bytes = 0

@@ -202,7 +202,7 @@ class WaiterKeys:
         try:
             stored = database.stored(db_key[1])
         except ColdReadError:
-            return cold_marker(b"none", 0)
+            return cold_marker(b"none", 0)  # the replica has halted; the key may exist, but has no known type
         return stored if isinstance(stored, Cold) else database.peek(db_key[1])
 
     def _have_type(self, keys: frozenset[DbKey], type_name: bytes) -> bool:
