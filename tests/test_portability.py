@@ -76,6 +76,8 @@ REVIEWED = {
     "Random reads, or choices whose outcome the leader logs": {
         "commands/members.py": ".choices .sample", "keyspace/expiry_index.py": ".choices",
         "keyspace/key_cursors.py": ".choice", "keyspace/key_order.py": ".choices .randrange",
+        "keyspace/database.py": ".sample", "keyspace/usage.py": ".sample",
+        "keyspace/spill/merged_orders.py": ".choices", "keyspace/spill/spilled_database.py": ".choice .sample",
     },
     "Powers of integers or fractions": {
         "datatypes/json/commands/updates.py": "**", "common/portable_math.py": "pow",

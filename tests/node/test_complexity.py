@@ -4,8 +4,9 @@ Each row of `support.complexity_rows` runs on a whole node, at two sizes ten tim
 the reply is sent. Executed lines show loops in Python. The peak of allocated memory shows copies and sorts in C. Page
 reads show scattered access. A loop in C that neither allocates nor reads a page escapes all three.
 
-Values are plain, plain and unloaded, paged, or paged with all pages cold. Each small write also runs in a script, which
-rolls it back once. A call that reads an unloaded value may be linear, since `paged-value-size` bounds such a value.
+Values are plain, plain and unloaded, plain with a key index, paged, or paged with all pages cold. Each small write also
+runs in a script, which rolls it back once. A call that reads an unloaded value may be linear, since `paged-value-size`
+bounds such a value.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ import pytest
 from redraft.assembly.commands import TABLE
 from redraft.commands.command import Kind
 from redraft.datatypes.vectorset import vector_set
+from redraft.keyspace.cache import key_totals
 from support.complexity_rows import LINEAR, LOGARITHMIC, QUADRATIC, WITHOUT_THE_VALUE
 from support.complexity_subjects import SIZES, SUBJECTS, Cost, Row, SingleNode, Subject
 
@@ -59,6 +61,12 @@ def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(vector_set, "BLOCK_BYTES", 512)
 
 
+@pytest.fixture(autouse=True)
+def no_key_index_by_size(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Both sizes have a key index, or neither does."""
+    monkeypatch.setattr(key_totals, "LARGE_BYTES", 1 << 40)
+
+
 def maybe_excess(row: Row, subjects: list[Subject]) -> str | None:
     """A row gets a few runs, since the first may build an index, and another may split a page."""
     first = 14 if row.is_in_script else 10
@@ -84,7 +92,7 @@ def test_every_command_has_a_row() -> None:
     ("state", "family"),
     [("plain", each) for each in LOGARITHMIC]
     + [(state, each) for state in ("unloaded", "paged", "cold") for each in WITH_PAGES]
-    + [("unloaded", "json"), ("cold", "internal")],
+    + [("unloaded", "json"), ("cold", "internal"), ("indexed", "keys"), ("indexed", "strings")],
 )
 def test_costs_grow_no_faster_than_in_redis(state: str, family: str, tmp_path: Path) -> None:
     rows = [row for row in rows_of(family) if row.factor < 2 or state != "paged"]  # "cold" does all their work too

@@ -193,7 +193,7 @@ def test_flushed_and_misplaced_keys_are_listed_without_the_meta_record(
     case = start(retained)
     case.flush("SELECT 2", "SET flushed 1")
     if not is_cleaned:  # as after a crash
-        case.node.image.drop_generations = lambda generations: None
+        case.node.image.drop_generations = lambda generations, has_rows: None
     report = case.repair(case.flush(command, *NEW), part)
     if retained:
         assert (case.contents(), case.listed("unverified")) == (case.expected, set())

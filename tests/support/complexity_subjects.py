@@ -35,6 +35,7 @@ from redraft.keyspace import replication
 from redraft.keyspace.bulk import Bulk
 from redraft.keyspace.cache.replacement import unload
 from redraft.keyspace.cache.value_cache import NO_LIMIT
+from redraft.keyspace.keyspace import KeyIndexState
 from redraft.keyspace.transactions import TransactionHeader
 from redraft.keyspace.usage import UsageHistory
 from redraft.levels import NEWEST
@@ -57,6 +58,7 @@ from support.complexity_rows import (
 from support.fleet import RAFT_TICK_MS, Fleet
 from support.processes import ReplyError, as_bytes
 from support.shards import ShardedWorld, know_each_other, no_move_begins
+from support.spilling import pass_time
 from support.work import SOURCE
 from support.world import Client, DictStorage, World
 
@@ -213,6 +215,12 @@ class SingleNode(Subject):
         self.world = started(has_pages=has_pages, like=filled(self.size, has_pages=has_pages))[1]
         node, client = self.world.node, self.world.connect()
         self.keyspace, self.pages = node.shards[0].shard.keyspace, node.memory.value_cache.pages
+        if self.state == "indexed":
+            cache = node.memory.value_cache
+            cache.keys.large_bytes = cache.keys.counted_bytes = 0
+            cache.keys.measure(self.keyspace.database(0))
+            pass_time(self.world, 3000)
+            assert self.keyspace.key_index_state is KeyIndexState.COMPLETE
         values = [self.keyspace.database(0).stored(key.encode()) for key in LARGE_KEYS]
         assert {isinstance(each, Paged) for each in values} == {has_pages}
         for tree in [tree for each in values if self.state == "paged" for tree in each.trees()]:

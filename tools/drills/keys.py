@@ -4,7 +4,7 @@ The nodes are filled with sessions that have a TTL. They then go through kill -9
 expiry of a tenth of the keys at one instant, and a backup and restore. Meanwhile a client overwrites, deletes and reads
 random keys, and checks every reply. After each stage, the replicas' digests must be equal and DBSIZE exact.
 
-    tools/drill keys --millions 1 --capacity-mb 200
+    tools/drill keys --millions 2 --capacity-mb 300
     tools/drill keys --millions 20 --capacity-mb 1024 --directory /var/tmp
 
 The exit status is 1 if any data differs, or if a node's peak RSS exceeds its capacity and the runtime's allowance.

@@ -69,7 +69,7 @@ class KeySpill:
 
     def _step(self) -> None:
         monotonic_ns, totals = self._node.clock.monotonic_ns, self._totals
-        steps = (totals.resident_bytes - self._last_bytes) // STEP_BYTES
+        steps, spills = (totals.resident_bytes - self._last_bytes) // STEP_BYTES, totals.spills
         for _ in range(steps):
             if totals.resident_bytes <= self._last_bytes or not self._spill():
                 break
@@ -88,6 +88,9 @@ class KeySpill:
         else:
             self._schedule()
         self._last_bytes = totals.resident_bytes
+        if totals.spills > spills:
+            for shard_ctx in self._node.shards:
+                shard_ctx.flusher.recount_at_bytes = 0  # with spilled keys, it counts after every entry
 
     # Spilling.
 

@@ -291,6 +291,30 @@ def test_a_split_during_a_mass_expiry_seals_its_slots_after_the_backlog(monkeypa
     assert backlogs[0] <= 50
 
 
+def test_a_split_does_not_wait_for_a_backlog_of_expired_keys_that_stays(monkeypatch):
+    monkeypatch.setattr(task, "FEW_EXPIRED", 50)
+    fleet = spilled_fleet()
+    client = fleet[1].connect()
+    say(fleet, client, "CONFIG SET active-expire no", *[f"PEXPIRE k{number} 1" for number in range(KEYS)])
+    say(fleet, client, "REDRAFT SPLIT 1")
+    for _ in range(200):
+        say(fleet, client, "SET lock 1 PX 20")
+        run_with_jobs(fleet, 100)
+    assert len(fleet[1].node.shards) == 2
+    assert not fleet[1].node.config.metadata.moves
+
+
+def test_expiring_spilled_keys_starts_a_flush_by_the_size_of_their_names():
+    world, name = World(memory_capacity=64_000_000), "k" * 1000
+    fill(world.connect(), 2000, name)
+    spill_all(world)
+    assert world.node.memory.value_cache.keys.max_dirty_keys == 1000
+    world.advance(FAR_MS + 3 - START_MS)
+    world.settle()
+    assert keyspace_of(world).databases[0].size < 1000
+    assert world.node.shards[0].flusher.in_progress
+
+
 def test_writes_wait_while_the_changed_keys_are_too_many_for_the_next_flush():
     world = World(memory_capacity=8_000_000)
     client = world.connect()
