@@ -80,6 +80,15 @@ def test_a_deleted_key_stays_deleted_before_and_after_a_flush_and_a_restart(worl
     assert world.connect()("DBSIZE") == KEYS - 2
 
 
+def test_a_deleted_key_stays_deleted_while_its_flush_runs(world):
+    client = world.connect()
+    assert client("DEL k1") == 1
+    world.node.shards[0].flusher.request()
+    world.settle()
+    assert world.node.shards[0].flusher.in_progress
+    assert client.pipeline("GET k1", "SET k1 new NX", "DBSIZE") == [None, b"OK", KEYS]
+
+
 def test_flushdb_and_swapdb_take_spilled_keys_along(world):
     client = world.connect()
     assert client.pipeline("SWAPDB 0 1", "GET k1", "SELECT 1", "GET k1", "DBSIZE") == [b"OK", None, b"OK", b"v1", KEYS]

@@ -39,7 +39,8 @@ CACHE_MUTATIONS = (
     _spill_bug("deleted-key-returns", "a lookup finds the record of a key whose deletion is not flushed",
                ("keyspace/spill/stored_keys.py", "if key in index.changes.toggled or (", "if (")),
     _spill_bug("deleted-key-returns-in-flush", "a lookup finds the record of a key whose deletion is being flushed",
-               ("keyspace/spill/stored_keys.py", "(index.frozen and index.is_toggled(key))", "False")),
+               ("keyspace/spill/stored_keys.py", "(index.frozen and index.is_toggled(key))", "False"))
+    ._replace(only="resize_cache flush long_jobs", profiles="cold light busy spilled-keys"),
     _spill_bug("stale-spilled-lookup", "a remembered lookup outlives the flush of a change",
                ("keyspace/spill/spilled_database.py", "self.spill.keys.forget()", "pass")),
     _spill_bug("spilled-expiry-missed", "a key spills with a deadline below the bound of the others",
