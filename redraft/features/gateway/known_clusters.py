@@ -93,6 +93,11 @@ class KnownClusters:
                 return True
         return False
 
+    def _has_left(self, predecessor: str, lineage: Lineage, counts: Callable[[Lineage], bool]) -> bool:
+        """Whether a predecessor in a lineage was promoted since, with a lineage that does not count."""
+        known = self._clusters.get(predecessor)
+        return known is not None and known.lineage.took_over_ms > lineage.took_over_ms and not counts(known.lineage)
+
     def _connected(self, identity: str, counts: Callable[[Lineage], bool]) -> set[str]:
         """The other known clusters that are connected to one through peers, and through the lineages that count."""
         found, size = {identity}, 0
@@ -101,7 +106,7 @@ class KnownClusters:
             for name, (state, lineage) in self._clusters.items():
                 group = {name} if state.peer is None else {name, state.peer.cluster}
                 if counts(lineage):
-                    group.update(lineage.predecessors)
+                    group.update(old for old in lineage.predecessors if not self._has_left(old, lineage, counts))
                 if not found.isdisjoint(group):
                     found |= group
         return (found & self._clusters.keys()) - {identity}

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 import msgspec
 import pytest
 from msgspec import structs
@@ -135,6 +137,17 @@ def test_an_independent_standby_takes_over_after_a_fence_or_an_ordinary_promotio
     assert observer.primary_from("west") == "west"
     change(regions, name, request_)
     assert primaries(observer) == primaries(Observer(regions)) == {"east"}
+
+
+@pytest.mark.parametrize("clusters", ["west east", "west east west"])
+def test_a_former_primary_that_becomes_independent_replaces_nothing(regions, clusters):
+    for copy, primary in pairwise(clusters.split()):
+        switch_over(regions, copy, primary)
+    change(regions, copy, "PROMOTE", "INDEPENDENT")
+    observer = Observer(regions).look("west", "east")
+    assert observer.primary_from(primary) == primary
+    change(regions, primary, "FENCE")
+    assert observer.look(primary).primary_from(primary) == copy
 
 
 def test_a_switchover_of_its_source_does_not_lead_to_an_independent_standby(regions):

@@ -189,6 +189,14 @@ def test_a_trace_renders_as_html() -> None:
 
 
 @pytest.mark.slow
+def test_workers_use_the_profiles_and_faults_of_the_command_line() -> None:
+    command = [sys.executable, str(ROOT / "tools" / "simulate"), "--minutes-virtual=0.05", "--seeds=1"]
+    command += ["--profile=core", "--profile=light", "--only=kill"]
+    outputs = [subprocess.check_output([*command, f"--jobs={jobs}"], text=True) for jobs in (1, 2)]
+    assert len({output.split()[3] for output in outputs}) == 1, "the digests differ"
+
+
+@pytest.mark.slow
 def test_the_interactive_tool_reads_lines() -> None:
     command = [sys.executable, str(ROOT / "tools" / "simulate"), "--interactive"]
     lines = "until leader\npropose 1 SET k v\nnonsense\nquit\n"
