@@ -8,8 +8,10 @@ from typing import NamedTuple
 
 import pytest
 
+from redraft.levels import REDIS_8_10
 from support.cross_shard import LAYOUTS, A, B, C, D, key_in, sharded_fleet
 from support.fleet import RAFT_TICK_MS, Fleet, say
+from support.shards import ShardedWorld
 from support.tries import tries
 
 A2 = key_in(0, "other")
@@ -197,3 +199,17 @@ def test_racing_waiters_lose_no_element_and_miss_no_wakeup(fleet, seed, caplog):
             assert len(replies[0]) == wait.least
     assert sorted(chain(popped, *lists.values())) == sorted(map(str.encode, pushed))
     assert not [each for each in caplog.records if each.levelname == "ERROR"]
+
+
+class BeforeStreamLimits(ShardedWorld):
+    def _open(self):
+        self.level = REDIS_8_10 - 1
+        super()._open()
+
+
+def test_a_limited_read_that_would_block_across_shards_is_refused_until_all_nodes_are_upgraded():
+    fleet = Fleet(1, world=BeforeStreamLimits)
+    fleet.pass_time(3000)
+    (reply,) = run(fleet, "XREAD MAXCOUNT 1 BLOCK 0 STREAMS a b 0 0")
+    assert str(reply).endswith("[LEVEL_TOO_LOW]")
+    assert b"blocked_clients:0" in run(fleet, "INFO clients")[0]

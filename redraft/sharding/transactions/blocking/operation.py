@@ -165,8 +165,8 @@ class TryOperation(Operation):
                 return wait.early_reply  # it has timed out before its first try
             if group.call.reads_streams and not group.began_ms:
                 self._poll_behind(calls, wait)
-            self._register(calls)
-        elif reply is not None and group.call.consumes and wait is next(reversed(group.waits)):
+            return self._register(calls)
+        if reply is not None and group.call.consumes and wait is next(reversed(group.waits)):
             # The other placeholders are withdrawn later, so a pop from the first key needs no prepare step.
             self.removed_from = group.layout.keys() & self._layout.keys() & calls.used.keys()
             for shard in sorted(self.removed_from):
@@ -277,7 +277,8 @@ class TryOperation(Operation):
             raise reply
         return bool(reply == 1)
 
-    def _register(self, calls: ShardCalls) -> None:
+    def _register(self, calls: ShardCalls) -> Reply:
+        """Add the placeholders. Returns NO_REPLY, or the error with which the shards refuse a read of streams."""
         group = self.group
         ahead = self._ahead
         layout = self._layout
@@ -299,11 +300,14 @@ class TryOperation(Operation):
             arguments = [b"%d" % self._node, *call.as_placeholder(layout[shard])]
             ids = _call(calls, shard, b"WAIT-SHARE" if is_shared else b"WAIT-ADD", group, arguments)
             if call.reads_streams and not calls.is_predicting:
+                if isinstance(ids, CommandError):  # an option needs a higher feature level to be logged
+                    return ids
                 for index, stream_id in zip(layout[shard], ids, strict=True):
                     position = call.id_position(index)
                     if resolved[position] != b"+":
                         resolved[position] = stream_id
         self.registration = Registration(group, call._replace(argv=resolved), calls.time_ms, layout, is_shared)
+        return NO_REPLY
 
     def on_locked(self, grants: Mapping[int, Granted]) -> None:
         for grant in grants.values():
