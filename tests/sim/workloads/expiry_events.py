@@ -15,6 +15,7 @@ from redraft.levels import OWNER_EXPIRY
 from redraft.raft.messages import Entry
 from redraft.shard.shard import Shard
 from sim.checkers.invariants import require
+from sim.checkers.stored_values import deadline_of
 from sim.machines.events import MS
 from sim.workloads.continuous_workload import ContinuousWorkload
 from sim.workloads.scripted_client import Command, Script, ScriptedClient
@@ -90,9 +91,17 @@ class ExpiryEvents(ContinuousWorkload):
 
     def verify(self) -> None:
         """Check that each unreported key still has its TTL. The cluster must have settled."""
-        databases = [each.shard.keyspace.databases[0] for machine in self._cluster.up() for each in machine.node.shards]
+        replicas = [
+            (machine.disk.images[shard_ctx.shard.group], shard_ctx.shard.keyspace.databases[0])
+            for machine in self._cluster.up()
+            for shard_ctx in machine.node.shards
+            if shard_ctx.shard.keyspace.databases[0].size
+        ]
         for key in sorted(self._pending):
-            has_ttl = any(key in each.deadlines or key in each.field_deadlines for each in databases)
+            has_ttl = any(
+                deadline_of(image, database, key) is not None or key in database.field_deadlines
+                for image, database in replicas
+            )
             require(has_ttl, f"{key!r} expired without an event")
 
 
