@@ -531,7 +531,7 @@ class Keyspace:
 
     def has_spilled_keys(self) -> bool:
         """Whether any key is only in the image, which therefore cannot be rebuilt."""
-        return any(database.spilled for database in self.parts())
+        return self.key_index_state is not KeyIndexState.NONE and any(database.spilled for database in self.parts())
 
     def rewrite_all(self) -> None:
         """Make the next flush write every key."""

@@ -38,20 +38,10 @@ class OutOfMemory:
     def tick(self) -> None:
         """Update whether locally led shards accept writes that add data."""
         node = self._node
-        node.memory.guard.measure()
-        if node.memory.guard.is_full and not node.is_memory_full and node.steady_ms >= self._next_release_ms:
-            self._next_release_ms = node.steady_ms + RELEASE_INTERVAL_MS
-            node.process.release_memory()  # the buffers of past flushes and compactions may be all that is lacking
-            node.memory.guard.measure()
-        if node.memory.guard.is_full != node.is_memory_full:
-            node.is_memory_full = node.memory.guard.is_full
-            node.limits_changed.emit()
-            message = (
-                "this node is nearly out of memory, so its shards refuse writes that add data; delete keys or add nodes"
-                if node.is_memory_full
-                else "this node has enough memory again"
-            )
-            node.log_throttle.warning(log, "", message)
+        guard = node.memory.guard
+        guard.measure()
+        if guard.is_full != node.is_memory_full:
+            self._update_verdict()
         reports = node.network.state_loss.peer_watermarks.watermarks
         full = [
             peer
@@ -67,3 +57,21 @@ class OutOfMemory:
                 quota.lacks_memory = lacks_memory
                 quota.refresh()
         self._full = full
+
+    def _update_verdict(self) -> None:
+        node = self._node
+        guard = node.memory.guard
+        if guard.is_full and node.steady_ms >= self._next_release_ms:
+            self._next_release_ms = node.steady_ms + RELEASE_INTERVAL_MS
+            node.process.release_memory()  # the buffers of past flushes and compactions may be all that is lacking
+            guard.measure()
+            if not guard.is_full:
+                return
+        node.is_memory_full = guard.is_full
+        node.limits_changed.emit()
+        message = (
+            "this node is nearly out of memory, so its shards refuse writes that add data; delete keys or add nodes"
+            if node.is_memory_full
+            else "this node has enough memory again"
+        )
+        node.log_throttle.warning(log, "", message)

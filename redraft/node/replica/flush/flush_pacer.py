@@ -91,13 +91,14 @@ class FlushPacer:
 
     def step(self) -> bool:
         """Start and advance flushes, after the cache was trimmed. Returns whether writes must wait for them."""
-        limit = self._cache.limit_bytes
+        cache = self._cache
+        limit = cache.limit_bytes
         surplus = self._surplus_bytes()
         if self._wanted and self._clock.monotonic_ns() // 1_000_000 >= self._rest_until_ms:
             self._flush_wanted()
-        if self._cache.keys.max_dirty_keys < NO_LIMIT and self._flush_excess_keys():
+        if cache.keys.max_dirty_keys < NO_LIMIT and self._flush_excess_keys():
             return True
-        if self._cache.resident_bytes < limit - limit // 8 or not self._can_shrink():
+        if cache.resident_bytes < limit - limit // 8 or not self._can_shrink():
             return False
         slack = self._slack_bytes()
         max_backlog = max(slack, min(limit // 2, MAX_UNFLUSHED_FACTOR * self._settings.flush_log_bytes))
