@@ -65,7 +65,7 @@ class OutOfMemory:
             self._next_release_ms = node.steady_ms + RELEASE_INTERVAL_MS
             node.process.release_memory()  # the buffers of past flushes and compactions may be all that is lacking
             guard.measure()
-            if not guard.is_full:
+            if guard.is_full == node.is_memory_full:
                 return
         node.is_memory_full = guard.is_full
         node.limits_changed.emit()
