@@ -63,7 +63,10 @@ class Drill(ThreeNodes):
     """The stages, and the traffic beside them."""
 
     def __init__(self, directory: Path, keys: int, capacity_bytes: int) -> None:
-        super().__init__(directory, keys, ("--memory-capacity", str(capacity_bytes), "--log-retain-bytes", "64mb"))
+        retained_bytes = min(64 * MB, 10 * keys)  # so little that a new node needs a snapshot
+        super().__init__(
+            directory, keys, ("--memory-capacity", str(capacity_bytes), "--log-retain-bytes", str(retained_bytes))
+        )
         self.sessions = Sessions(keys)
         self.requests = 0
         self._random = Random(0)
@@ -165,8 +168,8 @@ def main(argv: list[str]) -> int:
     add_directory_option(parser)
     add_json_option(parser)
     options = parser.parse_args(argv)
-    if options.millions < 0.01:
-        parser.error("--millions must be at least 0.01")
+    if options.millions < 0.1:
+        parser.error("--millions must be at least 0.1")
     results, max_rss_mb = {}, options.capacity_mb + RUNTIME_BYTES / MB
     with temporary_directory(options.directory) as name:
         drill = Drill(Path(name), int(options.millions * 1e6), options.capacity_mb * MB)
