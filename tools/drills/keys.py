@@ -70,7 +70,6 @@ class Drill(ThreeNodes):
         self.sessions = Sessions(keys)
         self.requests = 0
         self._random = Random(0)
-        self._fill_seconds = 0.0
 
     def send(self, commands: list[list[bytes]]) -> list[Any]:
         """Run a pipeline of idempotent commands at any node that is up."""
@@ -102,10 +101,8 @@ class Drill(ThreeNodes):
     # Stages.
 
     def load(self) -> None:
-        began = time.monotonic()
         for numbers in batched(range(self.sessions.keys), PIPELINE, strict=False):
             self.write([[b"SET", name_of(each), value_of(each), b"EX", b"86400"] for each in numbers])
-        self._fill_seconds = time.monotonic() - began
 
     def rewrite(self) -> None:
         """Write enough that a node which is down falls behind."""
@@ -115,8 +112,11 @@ class Drill(ThreeNodes):
     def expire(self) -> None:
         sessions = self.sessions
         before = [info(server, "stats", "expired_keys") for server in self.servers.values()]
-        sessions.expiry_ms = int(1000 * (time.time() + 10 + 2 * self._fill_seconds / KINDS))
-        for numbers in batched(range(EXPIRING, sessions.keys, KINDS), PIPELINE, strict=False):
+        expiring, began = range(EXPIRING, sessions.keys, KINDS), time.monotonic()
+        self.write([[b"EXPIRE", name_of(number), b"86400"] for number in expiring[:PIPELINE]])
+        estimated_seconds = (time.monotonic() - began) * len(expiring) / PIPELINE
+        sessions.expiry_ms = int(1000 * (time.time() + 10 + 2 * estimated_seconds))
+        for numbers in batched(expiring, PIPELINE, strict=False):
             self.write([[b"PEXPIREAT", name_of(each), b"%d" % sessions.expiry_ms] for each in numbers])
         if (seconds := sessions.expiry_ms / 1000 - time.time()) < 0:
             sys.exit("the deadline has passed before all keys had it")
