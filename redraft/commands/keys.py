@@ -1,26 +1,24 @@
 """Generic key commands: deleting, renaming, copying and scanning (Redis: db.c).
 
-Keys are sorted, so `KEYS user:*` visits only keys with that prefix. SCAN does the same if few keys have the prefix, and
-otherwise iterates by scan position (`keyspace.scan_index`). It can switch strategy on any call, because in both the
-cursor means that all lower positions have been returned. Each reply is sorted. With `scan-order key` the whole scan is
-in key order (`keyspace.key_cursors`).
+Keys are sorted, so `KEYS user:*` visits only keys with that prefix. `key_scans` finds the keys for SCAN.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice, takewhile
+from functools import partial
+from itertools import islice
 from typing import Any
 
-from redraft.commands import errors, parse
+from redraft.commands import errors, key_scans, parse
 from redraft.commands.command import Basis, Growth, Reply
 from redraft.commands.context import Context
 from redraft.commands.effect_rules import Effect, Renamed
 from redraft.commands.events import Call
 from redraft.commands.grammar import Grammar, Option
 from redraft.commands.growth import MOVES_KEYS
+from redraft.commands.key_scans import parse_scan
 from redraft.commands.links import NEEDS_LINKS, LinkedCalls, Links
-from redraft.commands.members import SCAN_OPTIONS
 from redraft.commands.options import options
 from redraft.commands.page_growth import REDIRECTS
 from redraft.commands.scopes import Footprint
@@ -31,7 +29,7 @@ from redraft.common import glob
 from redraft.errors import CommandError
 from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.database import ALL_SLOTS, Database
-from redraft.keyspace.scan_index import CRC_BITS, FIRST_POSITION, POSITIONS, scan_position
+from redraft.keyspace.scan_index import CRC_BITS
 from redraft.keyspace.sizes import value_bytes
 from redraft.resp.reply import OK, Status
 from redraft.slots import bits_of, key_slot, ranges_in, ranges_of
@@ -43,10 +41,6 @@ from redraft.values.value import AnyValue
 RANDOM_KEY_TRIES = 100
 """The number of samples before RANDOMKEY falls back to a linear search, which happens when nearly all keys have expired
 but are not yet deleted."""
-SCAN_DEFAULT_COUNT = 10
-SCAN_BUDGET_KEYS = 1000
-"""The number of keys (0.5 ms) that one SCAN call may examine regardless of COUNT, either to cover all keys with the
-pattern's prefix or to find COUNT / 2 matches."""
 
 _MULTI_SHARD = ("request_policy:multi_shard", "response_policy:agg_sum")
 _FIRST_DB = "ERR invalid first DB index"
@@ -352,13 +346,10 @@ def _visible(context: Context, keys: list[bytes]) -> list[bytes]:
 )  # fmt: skip
 def keys(context: Context, argv: list[bytes]) -> Any:
     prefix = glob.prefix(argv[1])
-    found = context.db.keys_matching(prefix, _end_of(prefix), glob.matcher(argv[1]))
+    found = context.db.keys_matching(prefix, key_scans.end_of(prefix), glob.matcher(argv[1]))
     if context.db.has_expired(context.now_ms):
         found = context.db.existing(found, context.now_ms)
     return _visible(context, found)
-
-
-_SCAN_OPTIONS = Grammar(*SCAN_OPTIONS, Option(b"type", bytes.lower))
 
 
 @command(
@@ -369,41 +360,14 @@ _SCAN_OPTIONS = Grammar(*SCAN_OPTIONS, Option(b"type", bytes.lower))
     syntax="cursor [MATCH pattern] [COUNT count] [TYPE type]^6.0.0", traits="walks_keys scans",
 )  # fmt: skip
 def scan(context: Context, argv: list[bytes]) -> Any:
-    cursor = parse.cursor(argv[1], context.follows_redis_8)
-    given = _SCAN_OPTIONS.parse(argv, 2, context)
-    pattern, count, wanted_type = given.get(b"match", b"*"), given.get(b"count", SCAN_DEFAULT_COUNT), given.get(b"type")
-    matches = glob.matcher(pattern)
-    prefix = glob.prefix(pattern)
-    if (cursors := context.key_cursors) is not None and cursors.handles(cursor):
-        keys, has_more = _next_in_key_order(context.db, prefix, cursors.last_key(cursor), count)
+    call = parse_scan(context, argv)
+    keep = partial(_existing, context, wanted_type=call.type_name)
+    if (cursors := context.key_cursors) is not None and cursors.handles(call.cursor):
+        keys, has_more = key_scans.in_key_order(context.db, call, cursors.last_key(call.cursor))
         following = cursors.add(keys[-1]) if has_more else 0
-        return [b"%d" % following, _existing(context, list(filter(matches, keys)), wanted_type)]
-    scan_at = cursor if cursor < POSITIONS else 0  # any other cursor begins a new scan
-    budget = max(count, SCAN_BUDGET_KEYS)
-    if prefix and (near := context.db.maybe_keys_in_range(prefix, _end_of(prefix), budget)) is not None:
-        found = _existing(context, list(filter(matches, near)), wanted_type)
-        return [b"0", [key for key in found if scan_position(key) >= scan_at] if scan_at > FIRST_POSITION else found]
-    found = []
-    examined = 0
-    while True:
-        keys, scan_at = context.db.keys_by_position(scan_at, count)
-        found += _existing(context, keys if pattern == b"*" else list(filter(matches, keys)), wanted_type)
-        examined += len(keys)
-        if not scan_at or not keys or 2 * len(found) >= count or examined + count > SCAN_BUDGET_KEYS:
-            return [b"%d" % scan_at, sorted(found)]
-
-
-def _next_in_key_order(db: Database, prefix: bytes, last_key: bytes | None, count: int) -> tuple[list[bytes], bool]:
-    """Up to `count` keys with a prefix that follow `last_key`, and whether there are more."""
-    keys = db.keys_from(prefix) if last_key is None or last_key < prefix else db.keys_from(last_key, after=True)
-    keys = takewhile(lambda key: key.startswith(prefix), keys)
-    return list(islice(keys, count)), next(keys, None) is not None
-
-
-def _end_of(prefix: bytes) -> bytes | None:
-    """The least byte string above all that begin with `prefix`; None if there is none."""
-    stem = prefix.rstrip(b"\xff")
-    return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
+        return [b"%d" % following, keep(list(filter(glob.matcher(call.pattern), keys)))]
+    following, found = key_scans.in_slot_order(context.db, call, keep)
+    return [b"%d" % following, found]
 
 
 def _existing(context: Context, keys: list[bytes], wanted_type: bytes | None) -> list[bytes]:

@@ -91,11 +91,13 @@ class LocalReplica(ShardState):
         )
         self.quota = WriteQuota(node.settings, node.clients.limits, self.memory_quota, shard)
         self.key_accesses = KeyAccesses(node, shard)
-        candidates = EvictionCandidates(node, shard, self.locks, self.key_accesses, node.memory.duplicates)
+        candidates = EvictionCandidates(
+            node, shard, self.locks, self.key_accesses, node.memory.duplicates, node.memory.prefetcher
+        )
         self.evictor = Evictor(node, self, candidates, self.watches)
 
         request_flush = partial(node.storage.flush_pacer.request, shard)
-        node.memory.value_cache.add(shard.keyspace, storage.read, request_flush, storage.read_all, storage.list_keys)
+        node.memory.value_cache.add(shard.keyspace, storage, request_flush)
 
         self.redirect = Redirect(node, self)
         self.session_commands = SessionCommands(node, context)

@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
-from itertools import islice
+from functools import partial
 
 from redraft.commands.command import Command
+from redraft.commands.context import Context
 from redraft.commands.field_expiry import cold_hashes
 from redraft.commands.replication import APPLY
+from redraft.commands.scan_reads import of_listing
+from redraft.commands.slot_moves import CLEARED_KEYS
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import SELECTS
 from redraft.commands.value_keys import may_read_values, named_keys, value_keys
 from redraft.keyspace.cache.staging import cold_among
-from redraft.keyspace.cold.store import ColdKey, ColdReadError
+from redraft.keyspace.cold.store import ColdKey
 from redraft.keyspace.database import Database
 from redraft.keyspace.expiry_index import START, Position
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.scan_index import CRC_BITS
+from redraft.keyspace.spill import listing_reads
 from redraft.shard import entry
 from redraft.shard.reply_plans import decode_plan
 from redraft.shard.source_effects import effects_of
@@ -31,18 +35,22 @@ def command_of(table: CommandTable, argv: list[bytes]) -> Command | None:
     return table.maybe_called(argv) or table.find(b"|".join(argv[:2])) or table.find(argv[0])
 
 
-def of_call(keyspace: Keyspace, command: Command, argv: list[bytes], database: int) -> Sequence[ColdKey]:
-    """The cold keys of one call."""
+def of_call(
+    keyspace: Keyspace, command: Command, argv: list[bytes], database: int, reader: Context | None = None
+) -> Sequence[ColdKey]:
+    """The cold keys of one call. Those of KEYS and SCAN are found only with `reader`, the shard's read context."""
     if (found := keyspace.databases.get(database)) is None:
         return ()
     keys = value_keys(command, argv)
     if found.spilled:
+        if reader is not None and not command.has_keys:
+            return of_listing(reader, found, command, argv)
         return cold_among(found, keys, named_keys(command, argv))
     return cold_among(found, keys) if keys else ()
 
 
 def of_calls(
-    keyspace: Keyspace, table: CommandTable, argvs: Iterable[list[bytes]], database: int
+    keyspace: Keyspace, table: CommandTable, argvs: Iterable[list[bytes]], database: int, reader: Context | None = None
 ) -> Iterator[Sequence[ColdKey]]:
     """Yield the cold keys of each call. The calls start in `database` and may select others."""
     for argv in argvs:
@@ -54,23 +62,23 @@ def of_calls(
             continue
         if SELECTS in command.traits and _NUMBER.fullmatch(argv[-1]):
             database = int(argv[-1])
-        yield of_call(keyspace, command, argv, database)
+        yield of_call(keyspace, command, argv, database, reader)
 
 
 def of_entry(keyspace: Keyspace, table: CommandTable, data: bytes) -> list[ColdKey]:
     """The cold keys of a log entry's commands, and of the reads in its reply plan. Raises CorruptDataError."""
-    found = _of_named_keys(keyspace, table, data) + _of_expiry_cycles(keyspace, data)
+    found = _of_named_keys(keyspace, table, data) + _of_background_work(keyspace, data)
     plan = entry.plan_of(data)
     for read in decode_plan(plan).reads if plan else ():
         found += next(of_calls(keyspace, table, [read.argv], read.database))
     return found
 
 
-def _of_expiry_cycles(keyspace: Keyspace, data: bytes) -> list[ColdKey]:
+def _of_background_work(keyspace: Keyspace, data: bytes) -> list[ColdKey]:
     time_ms = entry.header(data).time_ms
     databases = keyspace.databases
     may_read = any(database.spilled or database.field_deadlines.has_expired(time_ms) for database in databases.values())
-    if not may_read or b"REAP" not in data:
+    if not may_read or not (b"REAP" in data or b"CLEAR" in data):
         return []
     found: list[ColdKey] = []
     for number, argv in entry.commands(data):
@@ -82,6 +90,8 @@ def _of_expiry_cycles(keyspace: Keyspace, data: bytes) -> list[ColdKey]:
             ):
                 starts = (int(key_ms), key), (int(hash_ms), hash_key)
                 found += of_expiry_cycle(databases[number], time_ms, int(count), *starts)
+            case [b"REDRAFT", b"CLEAR", move] if _NUMBER.fullmatch(move):
+                found += of_leftovers(keyspace, int(move))
     return found
 
 
@@ -89,11 +99,25 @@ def of_expiry_cycle(
     database: Database, now_ms: int, count: int, first_key: Position = START, first_hash: Position = START
 ) -> list[ColdKey]:
     """The spilled keys that a cycle of active expiry deletes, and the cold hashes that it may read."""
-    due: list[bytes] = []
-    if database.spilled and database.deadlines.size:
-        with suppress(ColdReadError):  # the replica has halted
-            due = list(islice(database.due(now_ms, first_key), count))
-    return cold_among(database, (), due) + cold_hashes(database, now_ms, count, first_hash)
+    spilled = listing_reads.of_first_deadlines(database, count, now_ms, first_key)
+    return [*spilled, *cold_hashes(database, now_ms, count, first_hash)]
+
+
+def of_leftovers(keyspace: Keyspace, move: int) -> Iterator[ColdKey]:
+    """The spilled keys that the next REDRAFT CLEAR of a finished migration deletes."""
+    if keyspace.ownership is None:
+        return
+    slots = keyspace.ownership.end(move).leftover_slots(move)
+
+    def listed(database: Database, first: int, end: int) -> Sequence[ColdKey]:
+        return listing_reads.records_of(database, database.first_keys_between(first, end, CLEARED_KEYS))
+
+    for first_slot, last_slot in slots:
+        for database in keyspace.databases.values():
+            if database.spilled and not database.count_by_slot().keys().isdisjoint(range(first_slot, last_slot + 1)):
+                first, end = first_slot << CRC_BITS, last_slot + 1 << CRC_BITS
+                yield from listing_reads.by_position(database, first, partial(listed, database, first, end))
+                return
 
 
 def _of_named_keys(keyspace: Keyspace, table: CommandTable, data: bytes) -> list[ColdKey]:

@@ -59,11 +59,12 @@ from redraft.storage.image_records import (
 from redraft.storage.manifest_edits import manifest_path, without_tables
 from redraft.storage.mirror import Mirror
 from redraft.storage.open_images import OpenImages
+from redraft.storage.read_ahead import read_ahead
 from redraft.storage.rocks import base_options, close_database, open_database, translated
 from redraft.storage.sizes import bytes_of_files
 from redraft.storage.space.compactions import COMPACTION_FILES, Compactions
 from redraft.storage.space.disk import Disk, WriteMeter
-from redraft.storage.space.tables import Table
+from redraft.storage.space.tables import Table, list_tables
 
 RESTART_BYTES = 512 << 10
 """Opening a database writes a manifest, an info log and options."""
@@ -321,6 +322,14 @@ class Image:
             finally:
                 del iterator  # a traceback would keep it, and with it the files, open
         return keys
+
+    def read_ahead(self, start: bytes, end: bytes) -> bytes:
+        """Prepare `keys_between` as `storage.read_ahead` does, in any thread. Raises StorageError."""
+        if not self._exists:
+            return end
+        with self._pin(), self._read():
+            tables = list_tables(self._db)
+        return read_ahead(self.path, tables, start, end)
 
     def generations(self) -> list[int]:
         """The generations that have records. Raises StorageError, CorruptDataError."""

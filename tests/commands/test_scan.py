@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from redraft.commands import keys
+from redraft.commands import key_scans
 from redraft.keyspace import key_order, scan_index
 from redraft.keyspace.scan_index import scan_position
 from redraft.values import scan_order
@@ -159,7 +159,7 @@ def test_a_scan_returns_every_key_that_exists_throughout(
     monkeypatch.setattr(scan_index, "MAX_BUCKET_KEYS", rng.choice([10, 100]))
     monkeypatch.setattr(scan_index, "DELETIONS_PER_SWEEP", 5)
     monkeypatch.setattr(scan_index, "SWEPT_KEYS", 20)
-    monkeypatch.setattr(keys, "SCAN_BUDGET_KEYS", rng.choice([1, 60]))
+    monkeypatch.setattr(key_scans, "SCAN_BUDGET_KEYS", rng.choice([1, 60]))
     crowd = FakeCollection(shell, rng)
     for _ in range(60):
         crowd.change()

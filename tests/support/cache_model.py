@@ -46,7 +46,7 @@ class Model:
         self.families = [PLAIN, families[seed % len(families)], self.random.choice(families)]
         self.reference, self.keyspace = Keyspace(), Keyspace()
         self.image, self.cache = DictStorage(MemoryStorage()), ValueCache()
-        self.cache.add(self.keyspace, self.image.read, lambda: None, self.image.read_all, self.image.list_keys)
+        self.cache.add(self.keyspace, self.image, lambda: None)
         self.cache.set_limit(1)
         self.flush: Iterator[bool] = iter(())
         self.now_ms = NOW_MS
@@ -128,7 +128,7 @@ class Model:
 
     def load_image(self) -> Keyspace:
         keyspace = self.image.load()[0]
-        ValueCache().add(keyspace, self.image.read, lambda: None, self.image.read_all, self.image.list_keys)
+        ValueCache().add(keyspace, self.image, lambda: None)
         return keyspace
 
     def advance_flush(self) -> None:

@@ -19,10 +19,36 @@ from redraft.slots import key_slot
 from redraft.values import codec
 from redraft.values.paged import header
 
+READ_AHEAD_ROWS = 20
+
 
 def list_keys(records: Mapping[bytes, bytes], start: bytes, end: bytes, count: int) -> list[bytes]:
     """Implements `ShardStorage.list_keys`."""
     return sorted([key for key in records if start <= key < end])[:count]
+
+
+def read_ahead(records: Mapping[bytes, bytes], start: bytes, end: bytes) -> bytes:
+    """Implements `ShardStorage.read_ahead`, with a window of few rows."""
+    return [*list_keys(records, start, end, READ_AHEAD_ROWS + 1)[READ_AHEAD_ROWS:], end][0]
+
+
+class RecordsImage:
+    """Implements `ImageSource` for the dict `records`."""
+
+    def __init__(self, records: dict[bytes, bytes]) -> None:
+        self.records = records
+
+    def read(self, image_key: bytes) -> bytes | None:
+        return self.records.get(image_key)
+
+    def read_all(self, image_keys: list[bytes]) -> list[bytes | None]:
+        return list(map(self.read, image_keys))
+
+    def list_keys(self, start: bytes, end: bytes, count: int) -> list[bytes]:
+        return list_keys(self.records, start, end, count)
+
+    def read_ahead(self, start: bytes, end: bytes) -> bytes:
+        return read_ahead(self.records, start, end)
 
 
 def load_image(meta: KeyspaceMeta, records: Mapping[bytes, bytes], cache_bytes: int = NO_LIMIT) -> Keyspace:

@@ -15,6 +15,7 @@ from redraft.keyspace.record_writer import RecordWriter
 from redraft.keyspace.spill.rows import ROWS_PREFIX
 from redraft.values.btree.store import PAGE_PREFIX, page_key
 from redraft.values.paged import header
+from support.key_index import RecordsImage
 from support.shell import Shell, as_bytes, assert_immutable
 
 TINY_PAGES = {"paged_value_size": 1, "page_size": 64}
@@ -36,11 +37,11 @@ def check_pages(records: Mapping[bytes, bytes]) -> None:
     assert sorted(page_key(each.number) for each in reached) == pages, "an image lacks, shares or leaks pages"
 
 
-class MemoryImage(RecordWriter):
+class MemoryImage(RecordsImage, RecordWriter):
     """A keyspace with a cache and an image in memory, which counts the bytes that are read and written."""
 
     def __init__(self, *, page_bytes: int = 64, paged_value_bytes: int = 1, budget_bytes: int = NO_LIMIT) -> None:
-        self.records: dict[bytes, bytes] = {}
+        super().__init__({})
         self.read_bytes = self.written_bytes = 0
         self.cache = ValueCache()
         self.cache.pages.page_bytes, self.cache.pages.paged_value_bytes = page_bytes, paged_value_bytes
@@ -48,12 +49,12 @@ class MemoryImage(RecordWriter):
         self.cache.begin_converting()
         self.keyspace = Keyspace()
         self.keyspace.cold_store.pages.is_used = True
-        self.cache.add(self.keyspace, self.read, lambda: None)
+        self.cache.add(self.keyspace, self, lambda: None)
         self.meta = self.keyspace.meta()
         self._changes: dict[bytes, bytes | None] = {}
 
-    def read(self, key: bytes) -> bytes | None:
-        self.read_bytes += len(record := self.records.get(key, b""))
+    def read(self, image_key: bytes) -> bytes | None:
+        self.read_bytes += len(record := self.records.get(image_key, b""))
         return record or None
 
     def put(self, key: bytes, value: bytes | None) -> None:

@@ -36,7 +36,7 @@ from redraft.values import codec
 from redraft.values.btree.store import PAGE_PREFIX, PageStore
 from redraft.values.paged import header
 from support.derived_files import MemoryDerivedFiles
-from support.key_index import check_rows, is_live, list_keys, load_image
+from support.key_index import RecordsImage, check_rows, is_live, load_image
 from support.memory_checkpoint import MemoryCheckpoint
 from support.memory_log import MemoryStorage
 from support.newer import commands_of
@@ -69,26 +69,16 @@ class FakeClock:
         return self.ns
 
 
-class DictStorage:
+class DictStorage(RecordsImage):
     """An image in a dict; implements `node.replica.flush.storage.ShardStorage`."""
 
     def __init__(self, log: MemoryStorage) -> None:
-        self.records: dict[bytes, bytes] = {}
+        super().__init__({})
         self.point: FlushPoint | None = None
         self.load_error = self.loaded_stamp = ""
         self.index_files, self.effect_files = MemoryDerivedFiles(), MemoryDerivedFiles()
         self.prepared: tuple[dict[bytes, bytes], FlushPoint | None] = ({}, None)
         self.log = log
-
-    def read(self, image_key: bytes) -> bytes | None:
-        return self.records.get(image_key)
-
-    def read_all(self, image_keys: list[bytes]) -> list[bytes | None]:
-        """Batch version of `read`."""
-        return list(map(self.read, image_keys))
-
-    def list_keys(self, start: bytes, end: bytes, count: int) -> list[bytes]:
-        return list_keys(self.records, start, end, count)
 
     def writer(self) -> DictWriter:
         return DictWriter(self)

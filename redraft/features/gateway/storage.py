@@ -40,7 +40,8 @@ class NoImage:
         """There are no entries."""
         return 0
 
-    load = read = read_all = list_keys = writer = new_image = link = compact_log = drop_log = digest = _refuse
+    load = read = read_all = list_keys = read_ahead = _refuse
+    writer = new_image = link = compact_log = drop_log = digest = _refuse
     install = replace_image = mark_corrupt = record_losses = preserve_image = clear = _refuse
 
 

@@ -21,7 +21,7 @@ from redraft.keyspace.cache.replacement import PROBATION_DIVISOR, Replacement
 from redraft.keyspace.cold.lost_values import is_loss_record
 from redraft.keyspace.cold.marker import Cold, Stored
 from redraft.keyspace.cold.read_latency import ReadLatency
-from redraft.keyspace.cold.store import BatchSource, RangeSource
+from redraft.keyspace.cold.store import ImageSource
 from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK
 from redraft.keyspace.sizes import VALUE_BYTES
 from redraft.values.btree.cache import MAX_LIVE_BYTES, PageCache
@@ -102,23 +102,14 @@ class ValueCache:
 
     # Configuration.
 
-    def add(
-        self,
-        keyspace: AttachableKeyspace,
-        source: Callable[[bytes], bytes | None],
-        flush: Callable[[], None],
-        batch_source: BatchSource | None = None,
-        range_source: RangeSource | None = None,
-    ) -> None:
-        """Manage a keyspace. `source` reads a record from its image, and `flush` requests a flush."""
+    def add(self, keyspace: AttachableKeyspace, image: ImageSource, flush: Callable[[], None]) -> None:
+        """Manage a keyspace. `flush` requests a flush to its image."""
         self.request_trim()
         self._keyspaces[keyspace] = flush
         keyspace.attach(self)
-        keyspace.cold_store.source = source
-        keyspace.cold_store.batch_source, keyspace.cold_store.latency = batch_source, self.latency
-        keyspace.cold_store.range_source = range_source
-        pages = keyspace.cold_store.pages.store
-        pages.source, pages.on_unreadable = source, partial(on_unreadable, keyspace)
+        keyspace.cold_store.connect(image)
+        keyspace.cold_store.latency = self.latency
+        keyspace.cold_store.pages.store.on_unreadable = partial(on_unreadable, keyspace)
         for database in keyspace.parts():
             if database.footprint.cold_values:
                 self.cold_databases.add(database)
@@ -130,7 +121,8 @@ class ValueCache:
         """Manage a keyspace that was loaded from disk instead of `old`, if that was managed."""
         self.request_trim()
         if (flush := self._keyspaces.pop(old, None)) is not None:
-            self.add(new, old.cold_store.source, flush, old.cold_store.batch_source, old.cold_store.range_source)
+            assert old.cold_store.image is not None
+            self.add(new, old.cold_store.image, flush)
             old.cold_store.pages.store.on_unreadable = as_corruption  # ends a reference cycle
         if self._replacement is not None:
             self._replacement.restart()

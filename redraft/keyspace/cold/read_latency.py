@@ -39,14 +39,14 @@ class ReadLatency:
         blocks, sleeps = (0, 0) if self.thread_counters is None else self.thread_counters()
         return self.monotonic_ns(), blocks, sleeps
 
-    def disk_ns(self, began: Mark, *, in_job: bool = False) -> int:
-        """The duration of a read, or 0 if it waited only for a CPU. A job also sleeps for the GIL, so only its block
-        count can tell. A file system that counts no blocks is still found slow by each attempt to read inline."""
+    def disk_ns(self, began: Mark, *, may_await_gil: bool = False) -> int:
+        """The duration of a read, or 0 if it waited only for a CPU. With `may_await_gil`, as in a job, only
+        the block count can tell. A file system that counts no blocks is still found slow by inline reads of records."""
         took_ns = self.monotonic_ns() - began[0]
         if took_ns <= CALL_NS or self.thread_counters is None:
             return took_ns
         blocks, sleeps = self.thread_counters()
-        return took_ns if blocks > began[1] or (sleeps > began[2] and not in_job) else 0
+        return took_ns if blocks > began[1] or (sleeps > began[2] and not may_await_gil) else 0
 
     def record(self, took_ns: int, records: int, size_bytes: int) -> None:
         """Account for one call that read `records` records."""

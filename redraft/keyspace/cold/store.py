@@ -10,16 +10,32 @@ import msgspec
 from redraft.errors import CorruptDataError, StorageError, UncatchableError
 from redraft.keyspace.cold.lost_values import RETRY, ReadFailures, is_loss_record, loss_message, loss_record
 from redraft.keyspace.cold.marker import Cold, Stored
-from redraft.keyspace.cold.read_latency import ReadLatency
+from redraft.keyspace.cold.read_ahead import RowsReadAhead
+from redraft.keyspace.cold.read_latency import CALL_NS, ReadLatency
 from redraft.keyspace.cold.stored_pages import StoredPages
 from redraft.keyspace.image_keys import image_key, image_keys
 
-BatchSource = Callable[[list[bytes]], list[bytes | None]]
-"""Returns the records under image keys, in any thread. Raises StorageError."""
 RangeSource = Callable[[bytes, bytes, int], list[bytes]]
 """Returns the first so many image keys in a half-open range. Raises StorageError."""
 NO_GENERATION = -1
 """Reported for unreadable data that is no key's own value."""
+
+
+class ImageSource(Protocol):
+    """The reads of an image. They raise StorageError."""
+
+    def read(self, image_key: bytes) -> bytes | None:
+        """A record, or None."""
+
+    def read_all(self, image_keys: list[bytes]) -> list[bytes | None]:
+        """Batch version of `read`, for any thread."""
+
+    def list_keys(self, start: bytes, end: bytes, count: int) -> list[bytes]:
+        """The first `count` image keys in [`start`, `end`)."""
+
+    def read_ahead(self, start: bytes, end: bytes) -> bytes:
+        """Read the beginning of [`start`, `end`) in any thread, so that `list_keys` does not wait for the disk. That
+        holds for the listings which start below the returned key."""
 
 
 class ColdReadError(UncatchableError):
@@ -60,18 +76,30 @@ class ColdKey(msgspec.Struct, eq=False):
         return staged is not None and staged.is_read
 
 
+class ColdRows(ColdKey):
+    """The rows of the key index that a listing is about to read. Its `key` is the image key at which they start. It
+    never counts as staged."""
+
+    end: bytes = b""
+    then: Callable[[], Sequence[ColdKey]] = tuple
+    """Returns what else the listing needs, which is known only from these rows."""
+
+
 class ColdStore:
     """Reads the records of one keyspace's cold keys."""
 
     __slots__ = (
-        "batch_source", "failures", "has_slots", "latency", "pages", "range_source", "source", "staged", "withdrawn",
+        "batch_source", "failures", "has_slots", "image", "latency", "pages", "range_source", "rows_read_ahead",
+        "source", "staged", "withdrawn",
     )  # fmt: skip
 
     def __init__(self) -> None:
+        self.image: ImageSource | None = None
         self.source: Callable[[bytes], bytes | None] = lambda _: None
         """Returns the record under an image key. Raises StorageError."""
-        self.batch_source: BatchSource | None = None
+        self.batch_source: Callable[[list[bytes]], list[bytes | None]] | None = None
         self.range_source: RangeSource | None = None
+        self.rows_read_ahead = RowsReadAhead()
         self.latency = ReadLatency()
         self.staged: dict[tuple[int, bytes], ColdKey] = {}
         """Records that were or are being read ahead, by generation and key (`cache.staging`)."""
@@ -82,6 +110,12 @@ class ColdStore:
         self.withdrawn: dict[tuple[int, bytes], bool] = {}
         """The keys that had an unreadable page but are not lost. Their records must not be used: until the rollback if
         the flag is set, and otherwise until the halted replica is repaired."""
+
+    def connect(self, image: ImageSource) -> None:
+        """Read from this image."""
+        self.image = image
+        self.source = self.pages.store.source = image.read
+        self.batch_source, self.range_source = image.read_all, image.list_keys
 
     def read_for_flush(self, generation: int, key: bytes, marker: Cold) -> bytes:
         """Like `read`, but returns a loss record for a lost value."""
@@ -179,11 +213,25 @@ class ColdStore:
     def list_rows(self, start: bytes, end: bytes, count: int) -> list[bytes]:
         """The first `count` image keys in [`start`, `end`)."""
         assert self.range_source is not None
+        began = self.latency.mark()
         try:
-            return self.range_source(start, end, count) if start < end else []
+            rows = self.range_source(start, end, count) if start < end else []
         except CorruptDataError as error:
             reason = str(error)
+        else:
+            # Only waits count, or rows that were read ahead would make the disk seem fast.
+            if (took_ns := self.latency.disk_ns(began, may_await_gil=True)) > CALL_NS:
+                self.latency.record(took_ns, 1, 0)
+            return rows
         raise self.halt_replica(reason)
+
+    def read_ahead(self, rows: ColdRows) -> bytes:
+        """`ImageSource.read_ahead`, which leaves errors to the listing."""
+        assert self.image is not None
+        try:
+            return self.image.read_ahead(rows.key, rows.end)
+        except StorageError:
+            return rows.end
 
     def halt_replica(self, reason: str) -> ColdReadError:
         """Report that it is unknown which keys exist, and return the error for the command. Raises CorruptDataError at

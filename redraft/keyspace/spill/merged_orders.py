@@ -6,8 +6,8 @@ Both sides are read a page at a time, and from a position. So a key may return t
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from itertools import accumulate, islice, starmap, takewhile
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice, starmap, takewhile
 from random import Random
 
 from redraft.ids import SLOT_COUNT
@@ -29,7 +29,8 @@ FIRST_PAGE, LAST_PAGE, PAGE_GROWTH = 16, 1024, 4
 """Pages grow from the first size to the last, since a caller may need only a few keys."""
 SKIPPED_PAGES = 5
 """How many pages one call examines in search of the earliest spilled deadline."""
-SAMPLED_PAGES = 3
+SAMPLED_PAGES, SAMPLED_KEYS_PER_PAGE = 3, 32
+"""A sample reads at most so many pages, and one more for so many keys."""
 READ_SLOTS = 128
 """One read covers at most this many slots, because RocksDB may have to skip the deleted rows of a migration."""
 
@@ -62,19 +63,6 @@ def _merge(readers: Iterable[Reader], start: bytes) -> Iterator[list[bytes]]:
         yield entries[: bisect_left(entries, start)]
 
 
-class SlotWeights:
-    """The slots that have keys, weighted by their numbers."""
-
-    def __init__(self, counts: Mapping[int, int]) -> None:
-        self._slots = sorted(counts)
-        self._totals = list(accumulate(map(counts.__getitem__, self._slots)))
-
-    def random_position(self, random: Random) -> int:
-        """A scan position in a slot that is chosen by its weight."""
-        (slot,) = random.choices(self._slots, cum_weights=self._totals)
-        return slot << CRC_BITS | random.getrandbits(CRC_BITS)
-
-
 class MergedOrders:
     """The three orders of one database's keys. Its methods raise ColdReadError, StorageError."""
 
@@ -86,22 +74,22 @@ class MergedOrders:
         self._is_first_exact = False
         """Whether that was the entry of a spilled key, at some time since the last flush."""
         self._no_deadlines = range(0)
-        """Times at which no row has a deadline, up to the next that one has."""
+        """Times at which no spilled key has a deadline, up to the next that a row has."""
         self._emptied = position_entry(0)
         """The slot of this position entry has no spilled key before it."""
-        self._sampled_slots: SlotWeights | None = None
-        """The weights at the first sample since the last flush."""
+        self.sampled_to: bytes | None = None
+        """The position entry at which the next sample begins; None before the first."""
 
     def on_flushed(self) -> None:
         """Forget what is known about the rows."""
         self._is_first_exact = False
         self._no_deadlines = range(0)
-        self._sampled_slots = None
 
     def on_spilled(self, keys: list[bytes], first: Position | None) -> None:
         """Note that keys have spilled. `first` is the earliest deadline among them, with its key."""
         if first is not None and (self._first_deadline is None or deadline_entry(*first) < self._first_deadline):
             self._set_first_deadline(deadline_entry(*first), is_exact=False)
+            self._no_deadlines = range(0)
         position = int.from_bytes(self._emptied[:POSITION_BYTES])
         if position and keys and position >> CRC_BITS in slots_of(keys):
             self._emptied = position_entry(0)
@@ -148,37 +136,53 @@ class MergedOrders:
 
     def random_position(self, random: Random) -> int:
         """A position in a slot that is chosen by its number of keys. The database must not be empty."""
-        return SlotWeights(self._database.count_by_slot()).random_position(random)
+        counts = self._database.count_by_slot()
+        slots = sorted(counts)
+        (slot,) = random.choices(slots, list(map(counts.__getitem__, slots)))
+        return slot << CRC_BITS | random.getrandbits(CRC_BITS)
 
     def sample_spilled(self, random: Random, count: int) -> list[bytes]:
-        """Up to `count` spilled keys that follow a random position. Positions are hashes, so these are a fair sample.
-        There may be none if most keys are in memory."""
+        """Up to `count` spilled keys; possibly none if most keys are in memory. Samples follow each other in scan
+        order, so that they can be read ahead. Positions are hashes, so they are still fair."""
+        start = self.sampled_to or position_entry(self.random_position(random))
+        keys, self.sampled_to = self.sample_from(start, count)
+        return keys
+
+    def sample_from(self, start: bytes, count: int) -> tuple[list[bytes], bytes]:
+        """The sample that begins at a position entry, and the entry at which the next one begins."""
         found: list[bytes] = []
-        self._sampled_slots = self._sampled_slots or SlotWeights(self._database.count_by_slot())
-        start = position_entry(self._sampled_slots.random_position(random))
-        for _ in range(SAMPLED_PAGES):
-            entries, following = self._spilled_positions(start, POSITIONS, 2 * count, is_deleting=False)
+        for _ in range(SAMPLED_PAGES + count // SAMPLED_KEYS_PER_PAGE):
+            entries, following = self._spilled_positions(start, POSITIONS, count + FIRST_PAGE, is_deleting=False)
             found += entries
-            if len(found) >= count:
+            if len(found) > count:
+                start = found[count]
                 break
             start = following or position_entry(0)
-        return [entry[POSITION_BYTES:] for entry in found[:count]]
+        return [entry[POSITION_BYTES:] for entry in found[:count]], start
 
     def spilled_from(self, start: bytes, count: int) -> tuple[list[bytes], bytes | None]:
         """The spilled keys among `count` rows from a position entry on, and the entry at which to continue, if any."""
         entries, following = self._spilled_positions(start, POSITIONS, count, is_deleting=False)
         return [entry[POSITION_BYTES:] for entry in entries], following
 
-    def _spilled_positions(self, start: bytes, end: int, count: int, *, is_deleting: bool) -> Page:
-        first_slot = int.from_bytes(start[:POSITION_BYTES]) >> CRC_BITS
-        slots = range(first_slot, min(SLOT_COUNT, (end >> CRC_BITS) + 1))
+    def first_position_row(self, position: int) -> bytes | None:
+        """The entry at which a listing from a scan position begins to read; None if it reads nothing."""
+        known = self._maybe_slot_start(position, POSITIONS)
+        return known and max(known, position_entry(position))
+
+    def _maybe_slot_start(self, first: int, end: int) -> bytes | None:
+        """A lower bound of the spilled keys' entries in the first slot of a range that has keys, if any has."""
+        slots = range(first >> CRC_BITS, min(SLOT_COUNT, (end >> CRC_BITS) + 1))
         slot = next(filter(self._database.count_by_slot().__contains__, slots), None)
         if slot is None or slot << CRC_BITS >= end:
-            return Page([], None)
+            return None
         known = position_entry(slot << CRC_BITS)
-        if known[:2] == self._emptied[:2]:
-            known = max(known, self._emptied)
-        stop = min(end, slot + READ_SLOTS << CRC_BITS)
+        return max(known, self._emptied) if known[:2] == self._emptied[:2] else known
+
+    def _spilled_positions(self, start: bytes, end: int, count: int, *, is_deleting: bool) -> Page:
+        if (known := self._maybe_slot_start(int.from_bytes(start[:POSITION_BYTES]), end)) is None:
+            return Page([], None)
+        stop = min(end, int.from_bytes(known[:2]) + READ_SLOTS << CRC_BITS)
         entries, following = self._stored.spilled(Order.POSITION, max(start, known), position_entry(stop), count)
         if is_deleting and start <= known and (reached := entries[0] if entries else following):
             self._emptied = reached
@@ -204,6 +208,10 @@ class MergedOrders:
 
         for batch in _merge((in_memory, on_disk), deadline_entry(*start)):
             yield from map(from_deadline_entry, batch)
+
+    def first_deadline_row(self, start: bytes) -> bytes | None:
+        """The entry at which a listing from a deadline entry begins to read; None if it reads nothing."""
+        return self._first_deadline and max(start, self._first_deadline)
 
     def _spilled_deadlines(self, start: bytes, end: bytes | None, count: int) -> Page:
         """Read a page of spilled keys, and raise the bound of their deadlines if the page begins there."""
@@ -243,7 +251,8 @@ class MergedOrders:
         if after_ms >= by_ms or not self.may_have_due(by_ms):
             return False
         if after_ms not in self._no_deadlines:
-            entries = self._stored.rows(Order.DEADLINE, deadline_entry(after_ms + 1), None, 1).entries
+            start = max(deadline_entry(after_ms + 1), self._first_deadline or b"")
+            entries = self._stored.rows(Order.DEADLINE, start, None, 1).entries
             self._no_deadlines = range(after_ms, from_deadline_entry(entries[0])[0] if entries else NEVER_MS)
         return self._no_deadlines.stop <= by_ms
 

@@ -54,6 +54,12 @@ def rows_end(generation: int, order: Order) -> bytes:
     return row_prefix(generation, order)[:-1] + bytes((order.value[0] + 1,))
 
 
+def row_range(generation: int, order: Order, start: bytes, end: bytes | None) -> tuple[bytes, bytes]:
+    """The image keys for a range of entries. An `end` of None is unbounded."""
+    prefix = row_prefix(generation, order)
+    return prefix + start, rows_end(generation, order) if end is None else prefix + end
+
+
 def deadline_entry(deadline_ms: int, key: bytes = b"") -> bytes:
     """The entry of a key with a deadline. A time outside the range of deadlines counts as its first or last."""
     return (min(max(deadline_ms, MIN_MS), MAX_MS) - MIN_MS).to_bytes(codec.DEADLINE_BYTES) + key

@@ -11,7 +11,7 @@ from redraft.keyspace.cold.marker import Cold, cold_marker
 from redraft.keyspace.cold.store import ColdStore
 from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK
 from redraft.keyspace.sizes import PACKED_BYTES
-from redraft.keyspace.spill.rows import KEY_OFFSETS, Order, position_entries, row_prefix, rows_end
+from redraft.keyspace.spill.rows import KEY_OFFSETS, Order, position_entries, row_prefix, row_range
 from redraft.keyspace.stored_index import StoredIndex
 from redraft.values import codec
 from redraft.values.codec import DEADLINE_BYTES, HAS_DEADLINE, TAG_STRING_RAW, TYPE_MASK
@@ -137,10 +137,9 @@ class StoredKeys:
 
     def rows(self, order: Order, start: bytes, end: bytes | None, count: int) -> Page:
         """The first `count` entries in [`start`, `end`), including those of keys in memory and of deleted keys."""
-        prefix = row_prefix(self._generation, order)
-        last = rows_end(self._generation, order) if end is None else prefix + end
-        length = len(prefix)
-        entries = [row[length:] for row in self._store.list_rows(prefix + start, last, count)]
+        first, last = row_range(self._generation, order, start, end)
+        length = len(first) - len(start)
+        entries = [row[length:] for row in self._store.list_rows(first, last, count)]
         return Page(entries, entries[-1] + b"\0" if len(entries) == count else None)
 
     def spilled(self, order: Order, start: bytes, end: bytes | None, count: int) -> Page:

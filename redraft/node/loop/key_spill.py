@@ -7,13 +7,13 @@ spilled keys back if all of them fit.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from redraft.keyspace.cache.staging import cold_among
-from redraft.keyspace.cold.store import ColdReadError
+from redraft.keyspace.cold.store import ColdKey, ColdReadError
 from redraft.keyspace.keyspace import KeyIndexState
-from redraft.keyspace.spill import indexing, residency
+from redraft.keyspace.spill import indexing, listing_reads, residency
 from redraft.keyspace.spill.spilled_database import SpilledDatabase
 from redraft.levels import KEY_INDEX
 from redraft.node.resources import NodeResources
@@ -175,10 +175,10 @@ class KeySpill:
                 if not spilled:
                     log.info("all keys are in memory")
             elif totals.fits and totals.all_bytes <= totals.limit_bytes and self._is_served(database):
-                keys = residency.keys_to_warm(database)
-                self._warming = database, keys
-                prefetcher = self._node.memory.prefetcher
-                self._is_prefetching = prefetcher.defers(cold_among(database, keys), self._on_prefetched)
+                if not self._awaits(listing_reads.of_warm_up(database)):
+                    keys = residency.keys_to_warm(database)
+                    self._warming = database, keys
+                    self._awaits(cold_among(database, keys))
                 return True
         return False
 
@@ -188,6 +188,10 @@ class KeySpill:
         return bool(database.spilled) and any(
             shard.keyspace.cold_store is database.cold_store and not shard.raft.is_halted for shard in shards
         )
+
+    def _awaits(self, keys: Sequence[ColdKey]) -> bool:
+        self._is_prefetching = self._node.memory.prefetcher.defers(keys, self._on_prefetched)
+        return self._is_prefetching
 
     def _on_prefetched(self) -> None:
         self._is_prefetching = False

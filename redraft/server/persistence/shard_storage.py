@@ -111,6 +111,11 @@ class DiskShardStorage:
             except StorageError as error:
                 raise _as_corruption(error) from None
 
+    def read_ahead(self, start: bytes, end: bytes) -> bytes:
+        """Prepare `list_keys`, in any thread. Raises StorageError."""
+        with self._replacing:
+            return self.image.read_ahead(start, end)
+
     def writer(self) -> ImageWriter:
         """Return a writer for the next flush."""
         return _PointWriter(self, self.image.writer())

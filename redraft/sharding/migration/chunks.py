@@ -22,6 +22,7 @@ from redraft.keyspace.cold.store import ColdKey
 from redraft.keyspace.database import Database
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.scan_index import CRC_BITS, POSITIONS, scan_position
+from redraft.keyspace.spill import listing_reads
 from redraft.sharding.migration.paged_copies import NamedKey, PagedCopies
 from redraft.slots import SlotRanges
 from redraft.values import codec
@@ -76,6 +77,10 @@ class InitialCopy:
 
     def cold_keys_ahead(self) -> Iterator[ColdKey]:
         """The cold keys of the next chunk and somewhat beyond, for prefetching."""
+        for database, first, _ in islice(self._ranges_ahead(), 1):
+            yield from listing_reads.by_position(database, first, lambda: [*self._records_ahead()])
+
+    def _records_ahead(self) -> Iterator[ColdKey]:
         factor = QUIET_FACTOR if self._is_quiet() else 1
         bytes_left = READ_AHEAD_FACTOR * factor * CHUNK_BYTES
         for database, key in islice(self._keys_ahead(), factor * CHUNK_KEYS):
@@ -89,12 +94,14 @@ class InitialCopy:
                 return
 
     def _keys_ahead(self) -> Iterator[tuple[Database, bytes]]:
+        for database, first, end in self._ranges_ahead():
+            for _, keys in database.keys_between(first, end):
+                yield from ((database, key) for key in keys)
+
+    def _ranges_ahead(self) -> Iterator[tuple[Database, int, int]]:
         for number, database, _ in self._sized:
-            for first, end in self._ranges:
-                cursor = self._cursors[number]
-                if cursor < end:
-                    for _, keys in database.keys_between(max(first, cursor), end):
-                        yield from ((database, key) for key in keys)
+            cursor = self._cursors[number]
+            yield from ((database, max(first, cursor), end) for first, end in self._ranges if cursor < end)
 
     def __iter__(self) -> Iterator[tuple[Recipe, Bulk]]:
         for number, database, _ in self._sized:

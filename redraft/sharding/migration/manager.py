@@ -9,7 +9,7 @@ Invariant: each migration has at most one task, and only on the source's leader.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -18,10 +18,12 @@ from redraft.commands.command import Kind
 from redraft.commands.slot_moves import MORE, pack_slots
 from redraft.ids import GroupId
 from redraft.levels import TRANSACTIONS
+from redraft.node.base.coroutines import Future
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.resources import NodeResources
 from redraft.node.shard_context import ShardContext
 from redraft.resp.encoder import encode
+from redraft.shard import cold_keys
 from redraft.sharding.migration.commit_delay import CommitDelay
 from redraft.sharding.migration.index_pacing import IndexPacing
 from redraft.sharding.migration.internal_client import InternalCommand, LogJob, ShardLogs, leads
@@ -272,8 +274,12 @@ class MigrationManager:
                 group = shard_ctx.shard.group
                 logs = ShardLogs(self._node, self._registry)
                 indexing = IndexPacing(self._node, shard_ctx, group, logs)
-                clearing = partial(_clear_leftovers, logs, group, over[0], ownership, table.level, indexing)
+                prefetch = partial(self._prefetch_leftovers, shard_ctx, over[0])
+                clearing = partial(_clear_leftovers, logs, group, over[0], ownership, table.level, indexing, prefetch)
                 self._clearing[group] = LogJob(clearing, logs, shard_ctx.shard.raft.term)
+
+    def _prefetch_leftovers(self, shard_ctx: ShardContext, number: int) -> Future[None]:
+        return self._node.memory.prefetcher.read(cold_keys.of_leftovers(shard_ctx.shard.keyspace, number))
 
 
 def _prepare_keys(shard_ctx: ShardContext, keys: int) -> bool:
@@ -283,7 +289,13 @@ def _prepare_keys(shard_ctx: ShardContext, keys: int) -> bool:
 
 
 async def _clear_leftovers(
-    logs: ShardLogs, group: GroupId, number: int, ownership: Ownership, level: int, indexing: IndexPacing
+    logs: ShardLogs,
+    group: GroupId,
+    number: int,
+    ownership: Ownership,
+    level: int,
+    indexing: IndexPacing,
+    prefetch: Callable[[], Future[None]],
 ) -> None:
     """Delete the keys that a finished migration has left in a shard, a portion with each command."""
     if number in ownership.leaving:  # this tells a recovery that the keys are no longer complete
@@ -293,6 +305,7 @@ async def _clear_leftovers(
     answer = encode(MORE, 2)
     while answer == encode(MORE, 2):
         await indexing.drain()
+        await logs.wait_for(prefetch())
         answer = await logs.call(InternalCommand(group, [b"REDRAFT", b"CLEAR", b"%d" % number]))
     if level >= TRANSACTIONS and not ownership.slots:
         await logs.call(InternalCommand(group, [b"REDRAFT", b"CLEAR-LIBRARY"]))

@@ -437,9 +437,7 @@ class MigrationTask:
 
     async def _prefetch(self, keys: Iterable[ColdKey]) -> None:
         """If the disk is slow, wait until a background job has read the keys."""
-        is_read = Future[None]()
-        if self._node.memory.prefetcher.defers(keys, partial(is_read.set, None)):
-            await self._logs.wait_for(is_read)
+        await self._logs.wait_for(self._node.memory.prefetcher.read(keys))
 
     async def _copy_changes(self) -> None:
         """Copy changed keys in rounds until few remain."""

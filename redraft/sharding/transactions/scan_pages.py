@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from redraft.commands.keys import SCAN_DEFAULT_COUNT
+from redraft.commands.members import SCAN_DEFAULT_COUNT
 from redraft.keyspace.scan_index import PAGE_ALIGNMENT, POSITIONS, scan_position
 
 

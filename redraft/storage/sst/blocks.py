@@ -21,10 +21,11 @@ from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
+from cramjam import snappy
 from xxhash import xxh3_64_intdigest
 
 from redraft.errors import StorageError
-from redraft.storage.sst.encoding import MALFORMED, block_entries, decompress, index_handles, varint
+from redraft.storage.sst.encoding import MALFORMED, block_entries, decompress, index_entries, varint
 
 INDEX, PROPERTIES, RANGE_TOMBSTONES = b"rocksdb.index", b"rocksdb.properties", b"rocksdb.range_del"
 TRAILER_BYTES = 5
@@ -73,7 +74,12 @@ class BlockFile:
     def index(self) -> list[Handle] | None:
         """The data blocks according to the index; None if it is unreadable."""
         block = self.block(self.named[INDEX]) if INDEX in self.named else None
-        return None if block is None else [Handle(*each) for each in index_handles(block)]
+        return None if block is None else [Handle(offset, size) for _, offset, size in index_entries(block)]
+
+    def separators(self, stride: int) -> list[tuple[bytes, int]]:
+        """An upper bound of the keys, and the offset, of every `stride`-th data block; none without the index."""
+        block = self.block(self.named[INDEX]) if INDEX in self.named else None
+        return [] if block is None else [(key, offset) for key, offset, _ in index_entries(block, stride)]
 
     def scan(self) -> Iterator[Handle]:
         """The consecutive blocks from the start of the file, unverified, as far as they can be parsed."""
@@ -90,7 +96,8 @@ class BlockFile:
             return None
         if (compression := raw[handle.size]) not in (_UNCOMPRESSED, _SNAPPY):
             raise StorageError(f"{self._path} has the compression type {compression}, which repair cannot read")
-        return decompress(raw)[0] if compression == _SNAPPY else raw[: handle.size]
+        stored = raw[: handle.size]
+        return bytes(snappy.decompress_raw(stored)) if compression == _SNAPPY else stored
 
     def _find_salt(self, in_footer: int, handles: set[Handle]) -> int:
         """The salt on which two sources agree, or -1."""

@@ -60,16 +60,16 @@ def block_entries(data: bytes) -> tuple[Pairs, int]:
     raise ValueError("a block has no restart count")
 
 
-def index_handles(block: bytes) -> Iterator[tuple[int, int]]:
-    """The offset and size of each data block, from an index block in which every entry is a restart point."""
-    at, end = 0, len(block) - 4 - 4 * int.from_bytes(block[-4:], "little")
-    while at < end:
-        if block[at]:
+def index_entries(block: bytes, stride: int = 1) -> Iterator[tuple[bytes, int, int]]:
+    """The separator key, offset and size of every `stride`-th data block, from an index block in which every entry is a
+    restart point."""
+    first = len(block) - 4 - 4 * int.from_bytes(block[-4:], "little")
+    for restart in range(first, len(block) - 4, 4 * stride) if first else ():
+        if block[at := int.from_bytes(block[restart : restart + 4], "little")]:
             raise ValueError("an index entry is delta-encoded")
-        _, at = string(block, at + 1)
+        key, at = string(block, at + 1)
         offset, at = varint(block, at)
-        size, at = varint(block, at)
-        yield offset, size
+        yield key, offset, varint(block, at)[0]
 
 
 def decompress(data: bytes) -> tuple[bytes, int]:

@@ -10,30 +10,22 @@ from redraft.keyspace.spill.rows import ROWS_PREFIX
 from redraft.levels import KEY_INDEX
 from redraft.node.loop import key_spill
 from redraft.sharding.migration import task
-from support.fleet import Fleet, say
-from support.shards import OneShardWorld, know_each_other, run_with_jobs
-from support.spilling import lift_key_limit, limit_keys, pass_time, spill_all, spilled_keys
+from support.fleet import say
+from support.shards import run_with_jobs
+from support.spilling import (
+    FAR_MS,
+    KEYS,
+    fill,
+    keyspace_of,
+    lift_key_limit,
+    limit_keys,
+    pass_time,
+    scan_all,
+    spill_all,
+    spilled_fleet,
+    spilled_keys,
+)
 from support.world import START_MS, World
-
-KEYS = 300
-FAR_MS = START_MS + 1_000_000
-
-
-def fill(client, keys=KEYS, name="k"):
-    client.pipeline(*[f"SET {name}{number} v{number} PXAT {FAR_MS + number % 3}" for number in range(keys)])
-
-
-def keyspace_of(world):
-    return world.node.shards[0].shard.keyspace
-
-
-def scan_all(client, *options):
-    found, cursor = [], b"0"
-    while True:
-        cursor, keys = client("SCAN", cursor, *options)
-        found += keys
-        if cursor == b"0":
-            return found
 
 
 @pytest.fixture
@@ -180,26 +172,6 @@ def test_keys_return_in_the_background_and_then_no_command_reads_the_disk(world)
     ]  # fmt: skip
 
 
-@pytest.mark.parametrize(
-    ("line", "expected"),
-    [("SET k1 x", b"OK"), ("SET new x", b"OK"), ("DEL k1", 1), ("PEXPIRETIME k1", FAR_MS + 1), ("GET k1", b"v1")],
-)
-def test_a_slow_disk_delays_only_the_client_that_needs_a_spilled_key(world, line, expected):
-    client, other = world.connect(), world.connect()
-    other("SET", "hot", "1")
-    world.node.memory.prefetcher.latency.forced = True
-    keyspace_of(world).cold_store.source = inline = mock.Mock(side_effect=AssertionError)
-    client.ask(line)
-    world.settle()
-    assert client.replies() == []
-    other.ask("GET hot")
-    world.settle()
-    assert other.replies() == [b"1"]
-    world.finish()
-    assert client.replies() == [expected]
-    inline.assert_not_called()
-
-
 def test_indexing_waits_for_the_feature_level():
     world = World()
     with mock.patch.object(key_spill, "KEY_INDEX", KEY_INDEX + 1):
@@ -230,18 +202,6 @@ def test_a_single_node_stops_instead_of_taking_an_unreadable_key_for_missing(wor
     store.source = store.batch_source = mock.Mock(side_effect=CorruptDataError("wrong checksum"))
     with pytest.raises(CorruptDataError, match="keys that are only in its corrupt image: wrong checksum"):
         world.connect()("EXISTS", "k1")
-
-
-def spilled_fleet(keys=KEYS):
-    fleet = Fleet(world=OneShardWorld)
-    fleet.elect()
-    know_each_other(fleet)
-    say(fleet, fleet[1].connect(), *[f"SET k{number} v{number} PXAT {FAR_MS}" for number in range(keys)])
-    for node in (1, 2):
-        limit_keys(fleet[node].node)
-    run_with_jobs(fleet, 3000)
-    assert [spilled_keys(world.node) for world in fleet.worlds.values()] == [keys, keys, 0]
-    return fleet
 
 
 @pytest.mark.slow(quick_cases=1)

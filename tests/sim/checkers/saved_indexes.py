@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from redraft.features.search.engine.index.contents import index_of
 from redraft.features.search.engine.work import NO_LIMIT
 from redraft.features.search.runtime.saved_indexes import restore_indexes
 from redraft.keyspace.keyspace import Keyspace
 from sim.machines.disk import Image, SimShardStorage
-from support.key_index import list_keys
+from support.key_index import RecordsImage
 
 
 def check_saved_indexes(image: Image, storage: SimShardStorage) -> None:
@@ -18,7 +16,7 @@ def check_saved_indexes(image: Image, storage: SimShardStorage) -> None:
         return
     restored, built = image.load()[0], image.load()[0]
     for each in (restored, built):
-        each.cache.add(each, image.records.get, lambda: None, None, partial(list_keys, image.records))
+        each.cache.add(each, RecordsImage(image.records), lambda: None)
     restore_indexes(image.group, restored, storage)
     for time_ms in (image.point.applied.time_ms, image.point.applied.time_ms + 60_000):
         assert _documents(restored, time_ms) == _documents(built, time_ms), "a saved index differs from its image"

@@ -32,7 +32,7 @@ from sim.checkers.stored_values import records_of
 from sim.faults.full_disks import DiskSpace
 from sim.machines.log_store import SimGroupLog
 from support.derived_files import CrashingDerivedFiles, FaultyDerivedFiles
-from support.key_index import check_rows, is_live, list_keys, load_image
+from support.key_index import check_rows, is_live, list_keys, load_image, read_ahead
 from support.memory_checkpoint import MemoryCheckpoint
 from support.memory_log import MemoryStorage
 from support.pages import check_pages
@@ -356,6 +356,10 @@ class SimShardStorage:
         for key in keys if self.is_unreadable is not None else ():
             self.read(key)
         return keys
+
+    def read_ahead(self, start: bytes, end: bytes) -> bytes:
+        """Where a read-ahead of a few rows would end."""
+        return end if self.is_discarded else read_ahead(self._disk.images[self._group].records, start, end)
 
     def writer(self) -> SimImageWriter:
         """Start a flush."""

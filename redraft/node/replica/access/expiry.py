@@ -30,6 +30,7 @@ from operator import attrgetter
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.expiry_index import NEVER_MS, START
 from redraft.keyspace.key_set import whole_shard
+from redraft.keyspace.spill import listing_reads
 from redraft.levels import OWNER_EXPIRY
 from redraft.node.base.state import ShardState
 from redraft.node.base.timers import NEVER_NS, Timer
@@ -154,7 +155,9 @@ class ActiveExpiry:
         removes_keys = node.settings.active_expire and self._shard.executor.fence is None
         self._behind.intersection_update(databases)  # a reloaded keyspace omits empty databases
         for number, database in databases.items():
-            if self._is_in_flight(number):
+            if self._is_in_flight(number) or (
+                removes_keys and database.spilled and self._awaits_rows(number, clock_ms)
+            ):
                 continue
             # A cycle in any database also deletes expired idempotency records.
             has_keys_to_remove = removes_keys and database.needs_expiry(clock_ms)
@@ -200,6 +203,18 @@ class ActiveExpiry:
             self._cursors[number] = cursor
         return cursor
 
+    def _awaits_rows(self, number: int, clock_ms: int) -> bool:
+        """Start reading a database's first deadline rows if they are due soon, and return whether to wait for that.
+        Reads need them too once they are due, and do not wait."""
+        database = self._shard.keyspace.database(number)
+        if (
+            self._prefetcher.is_active
+            and database.expiry_index.spilled_floor_ms <= clock_ms + MAX_TIMER_MS
+            and self._prefetcher.defers(listing_reads.by_deadline(database), partial(self._resume, number))
+        ):
+            self._prefetching.add(number)
+        return number in self._prefetching
+
     def _prefetch(self, number: int, clock_ms: int) -> bool:
         """Start reading the cold hashes of a database's next cycle, and return whether the cycle must wait."""
         if self._prefetcher.is_active and number not in self._prefetched:
@@ -212,8 +227,11 @@ class ActiveExpiry:
         return number in self._prefetching
 
     def _on_prefetched(self, number: int) -> None:
-        self._prefetching.remove(number)
         self._prefetched.add(number)
+        self._resume(number)
+
+    def _resume(self, number: int) -> None:
+        self._prefetching.remove(number)
         self._behind.add(number)
         self._state.activate()
         self._continue()

@@ -4,19 +4,23 @@ The requests of a tick are read together. Prefetching is only an optimization: a
 unreadable or has been dropped again is read synchronously by its command. A caller therefore waits once and then
 proceeds, which guarantees progress with any budget.
 
+A request may name rows of the key index (`ColdRows`). Once they are read ahead, it continues with the keys that they
+list.
+
 Staged and in-flight records stay within `limit_bytes`, except for a single larger request, which is read alone.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 
 from redraft.keyspace.cache.staging import Staging
 from redraft.keyspace.cache.value_cache import ValueCache
-from redraft.keyspace.cold.store import ColdDatabase, ColdKey
+from redraft.keyspace.cold.store import ColdDatabase, ColdKey, ColdRows
+from redraft.node.base.coroutines import Future
 from redraft.node.base.jobs import READ_THREADS, Jobs
 from redraft.node.base.scheduler import Scheduler
 
@@ -37,6 +41,8 @@ class _Request:
     on_ready: Callable[[], None]
     may_fail: bool
     unread: int = 0
+    listings: list[Callable[[], Sequence[ColdKey]]] = field(default_factory=list)
+    """The `then` of its rows."""
 
 
 class _Read:
@@ -52,7 +58,18 @@ class _Read:
     def run(self) -> None:
         began = self._store.latency.mark()
         self.records = self._store.read_all(self._generation, [db_key.key for db_key in self.keys])
-        self.took_ns = self._store.latency.disk_ns(began, in_job=True)
+        self.took_ns = self._store.latency.disk_ns(began, may_await_gil=True)
+
+
+class _ReadAhead:
+    """One job's rows."""
+
+    def __init__(self, rows: ColdRows) -> None:
+        self.rows = rows
+        self.reached = rows.end
+
+    def run(self) -> None:
+        self.reached = self.rows.database.cold_store.read_ahead(self.rows)
 
 
 class Prefetcher:
@@ -68,7 +85,7 @@ class Prefetcher:
         """The callbacks of completed requests."""
         self._in_flight: dict[ColdKey, list[_Request]] = {}
         self._in_flight_bytes = 0
-        self.running: dict[_Read, None] = {}
+        self.running: dict[_Read | _ReadAhead, None] = {}
         """The unfinished jobs."""
         self.is_disk_hung = False
         """Whether a synchronous read would block the event loop indefinitely."""
@@ -89,8 +106,16 @@ class Prefetcher:
     def defers(self, keys: Iterable[ColdKey], on_ready: Callable[[], None], *, may_fail: bool = False) -> bool:
         """Return whether the caller should wait for these keys. If so, a later tick begins by calling `on_ready`. With
         `may_fail` that also happens when the disk hangs, and the caller must then not read them."""
-        if not self.is_active:
-            return False
+        return self.is_active and self._enqueue(keys, on_ready, may_fail=may_fail)
+
+    def read(self, keys: Iterable[ColdKey]) -> Future[None]:
+        """Like `defers`, for a job that awaits the result."""
+        is_read = Future[None]()
+        if not self.defers(keys, partial(is_read.set, None)):
+            is_read.set(None)
+        return is_read
+
+    def _enqueue(self, keys: Iterable[ColdKey], on_ready: Callable[[], None], *, may_fail: bool) -> bool:
         wanted: list[ColdKey] = []
         size = 0
         max_bytes = max(self.limit_bytes, self._cache.limit_bytes // STAGED_DIVISOR)
@@ -111,19 +136,22 @@ class Prefetcher:
         limit = self.limit_bytes
         while self.queued and (not self._in_flight or self._in_flight_bytes + self.queued[0].size_bytes <= limit // 2):
             request = self.queued.popleft()
-            for cold in map(self.staging.reserve, request.keys):
+            for wanted in request.keys:
+                cold = wanted if isinstance(wanted, ColdRows) else self.staging.reserve(wanted)
                 if cold is None or cold.is_read:
                     continue
                 if cold not in self._in_flight:
                     self._in_flight[cold] = []
                     self._in_flight_bytes += cold.size_bytes
-                    by_database.setdefault(cold.database, []).append(cold)
+                    if isinstance(cold, ColdRows):
+                        self._start_read_ahead(cold)
+                    else:
+                        by_database.setdefault(cold.database, []).append(cold)
                 self._in_flight[cold].append(request)
                 request.unread += 1
             request.keys.clear()
             if not request.unread:
-                self.ready.append(request.on_ready)
-                self._schedule_notify()
+                self._finish(request)
         self.staging.shrink(limit - self._in_flight_bytes)
         for database, keys in by_database.items():
             step = max(MIN_JOB_KEYS, -(-len(keys) // READ_THREADS))
@@ -131,6 +159,11 @@ class Prefetcher:
                 read = _Read(database, keys[first : first + step])
                 self.running[read] = None
                 self._jobs.add(read.run, partial(self._on_read, read), is_read=True)
+
+    def _start_read_ahead(self, rows: ColdRows) -> None:
+        read = _ReadAhead(rows)
+        self.running[read] = None
+        self._jobs.add(read.run, partial(self._on_read_ahead, read), is_read=True)
 
     def set_disk_hung(self, *, is_hung: bool) -> None:
         """Record the state of the disk. If it hangs, end the waits that may fail."""
@@ -144,20 +177,45 @@ class Prefetcher:
                     request.may_fail = False
 
     def _on_read(self, read: _Read) -> None:
+        self._on_job_done(read)
+        self.latency.record(read.took_ns, len(read.keys), sum(map(len, filter(None, read.records))))
+        for cold, record in zip(read.keys, read.records, strict=True):
+            self.staging.add(cold, record)
+            self._on_arrived(cold)
+
+    def _on_read_ahead(self, read: _ReadAhead) -> None:
+        self._on_job_done(read)
+        rows = read.rows
+        rows.database.cold_store.rows_read_ahead.add(rows.key, read.reached, rows.end, self.latency.monotonic_ns())
+        for request in self._in_flight[rows]:
+            request.listings.append(rows.then)
+        self._on_arrived(rows)
+
+    def _on_job_done(self, read: _Read | _ReadAhead) -> None:
         self._schedule_tick()
         if self.queued:
             self._schedule_start()
         del self.running[read]
         self._idle_ticks = 0
-        self.latency.record(read.took_ns, len(read.keys), sum(map(len, filter(None, read.records))))
-        for cold, record in zip(read.keys, read.records, strict=True):
-            self.staging.add(cold, record)
-            self._in_flight_bytes -= cold.size_bytes
-            for request in self._in_flight.pop(cold):
-                request.unread -= 1
-                if not request.unread:
-                    self.ready.append(request.on_ready)
-                    self._schedule_notify()
+
+    def _on_arrived(self, cold: ColdKey) -> None:
+        self._in_flight_bytes -= cold.size_bytes
+        for request in self._in_flight.pop(cold):
+            request.unread -= 1
+            if not request.unread:
+                self._finish(request)
+
+    def _finish(self, request: _Request) -> None:
+        self.ready.append(partial(self._continue, request) if request.listings else request.on_ready)
+        self._schedule_notify()
+
+    def _continue(self, request: _Request) -> None:
+        """Request the keys that the rows of a request list, unless it would now fail."""
+        keys = (cold for listing in request.listings for cold in listing())
+        if (request.may_fail and self.is_disk_hung) or not self._enqueue(
+            keys, request.on_ready, may_fail=request.may_fail
+        ):
+            request.on_ready()
 
     def notify(self) -> None:
         """Call back the completed requests."""

@@ -42,7 +42,9 @@ class SessionPrefetch:
         return self._prefetcher.is_active and not all(
             cold.is_staged()
             for argv in argvs
-            for cold in cold_keys.of_call(self._shard.keyspace, command, argv, database)
+            for cold in cold_keys.of_call(
+                self._shard.keyspace, command, argv, database, self._shard.executor.read_context
+            )
         )
 
     def admit(self, session: Session, commands: list[list[bytes]]) -> int | None:
@@ -89,7 +91,9 @@ class SessionPrefetch:
                 return [], queuing  # their values are needed only at EXEC
             if (first := cold_keys.command_of(self._table, commands[0])) and EXECUTES_QUEUE in first.traits:
                 queued = [argv for _, argv in session.multi]
-        found = cold_keys.of_calls(self._shard.keyspace, self._table, queued + commands, session.database)
+        found = cold_keys.of_calls(
+            self._shard.keyspace, self._table, queued + commands, session.database, self._shard.executor.read_context
+        )
         keys = list(chain.from_iterable(islice(found, len(queued)))) if queued else []
         size = 0
         is_hung = self._prefetcher.is_disk_hung

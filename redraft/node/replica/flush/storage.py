@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol
 
 from redraft.ids import Index
+from redraft.keyspace.cold.store import ImageSource
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.record_writer import RecordWriter
 from redraft.raft.messages import SnapshotMeta
@@ -77,7 +78,7 @@ class Checkpoint(Protocol):
         """Free its space."""
 
 
-class ShardStorage(Protocol):
+class ShardStorage(ImageSource, Protocol):
     """A shard's disk operations other than Raft's own log access; implemented by the storage layer."""
 
     load_error: str
@@ -94,15 +95,6 @@ class ShardStorage(Protocol):
     def load(self, *, cache_bytes: int) -> tuple[Keyspace, AppliedPoint]:
         """The keyspace in the image, with at most `cache_bytes` of resident values, and the point in the log that it
         reflects. Raises CorruptDataError."""
-
-    def read(self, image_key: bytes) -> bytes | None:
-        """A record of the image, or None. Raises StorageError."""
-
-    def read_all(self, image_keys: list[bytes]) -> list[bytes | None]:
-        """Batch version of `read`, for any thread. Raises StorageError."""
-
-    def list_keys(self, start: bytes, end: bytes, count: int) -> list[bytes]:
-        """The first `count` image keys in [`start`, `end`). Raises StorageError."""
 
     def writer(self) -> ImageWriter:
         """Return a writer for the next flush."""

@@ -15,7 +15,9 @@ from operator import itemgetter
 
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.database import Database
+from redraft.keyspace.spill import listing_reads
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.replica.access.prefetcher import Prefetcher
 from redraft.node.replica.locks.table import LockTable
 from redraft.node.replica.memory.duplicate_keys import DuplicateKeys
 from redraft.node.replica.memory.key_accesses import KeyAccesses
@@ -29,6 +31,8 @@ EVICTIONS_PER_SAMPLE = 16
 """Keys are sampled for this many evictions at once, which is faster."""
 MAX_SKIPPED_KEYS = 4096
 """How many duplicates are skipped in search of a candidate."""
+PREFETCHED_KEYS = 1024
+"""How many spilled keys of a database are read ahead while the disk is slow. That is repeated after half of them."""
 
 DbKey = tuple[int, bytes]
 """A database number and a key."""
@@ -44,6 +48,7 @@ class EvictionCandidates:
         locks: LockTable,
         accesses: KeyAccesses,
         duplicates: DuplicateKeys,
+        prefetcher: Prefetcher,
     ) -> None:
         self._node = node
         self._shard = shard
@@ -51,6 +56,8 @@ class EvictionCandidates:
         self.is_locked = locks.is_locked
         self._accesses = accesses
         self._duplicates = duplicates
+        self._prefetcher = prefetcher
+        self._until_prefetch = 0
         self._pool: list[tuple[DbKey, int]] = []
         """Candidates and their ranks, best last."""
         self._until_sample = 0
@@ -108,7 +115,17 @@ class EvictionCandidates:
                 if not skips_left:
                     return
             elif db_key not in taken:
+                self._until_prefetch -= 1
+                if self._until_prefetch <= 0 and self._prefetcher.is_active:
+                    self._prefetch(is_by_deadline=is_by_deadline)
                 yield db_key, rank
+
+    def _prefetch(self, *, is_by_deadline: bool) -> None:
+        """Start reading the spilled keys that become candidates next. Eviction itself never waits for them."""
+        self._until_prefetch = PREFETCHED_KEYS // (2 if is_by_deadline else 2 * self._node.settings.maxmemory_samples)
+        reads = listing_reads.of_first_deadlines if is_by_deadline else listing_reads.of_samples
+        for database in self._shard.keyspace.databases.values():
+            self._prefetcher.read(reads(database, PREFETCHED_KEYS))
 
     def _may_be_partial(self, db_key: DbKey, hidden: frozenset[int]) -> bool:
         """Whether a key is a migrating hash with field TTLs. Its later portions would recreate it after an eviction,

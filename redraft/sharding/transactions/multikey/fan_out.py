@@ -11,7 +11,8 @@ from redraft.commands.cluster_scan import parse_cluster_scan
 from redraft.commands.command import Command, Reply
 from redraft.commands.conditional_strings import parse_msetex
 from redraft.commands.context import Context
-from redraft.commands.keys import SCAN_BUDGET_KEYS, dbsize, randomkey
+from redraft.commands.key_scans import SCAN_BUDGET_KEYS
+from redraft.commands.keys import dbsize, randomkey
 from redraft.common import glob
 from redraft.errors import CommandError
 from redraft.keyspace.scan_index import FIRST_POSITION, POSITIONS
