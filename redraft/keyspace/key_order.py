@@ -60,6 +60,18 @@ def _insert(merged: Any, keys: list[bytes]) -> None:
         lists[at : at + 1], maxes[at : at + 1], end = parts, map(itemgetter(-1), parts), start
 
 
+def _remove(merged: Any, keys: list[bytes]) -> list[bytes]:
+    """Remove keys from a SortedList, and return those that it lacks. Its own methods would search twice for each."""
+    lists, maxes, missing = merged._lists, merged._maxes, []
+    for key in keys:
+        at = bisect_left(maxes, key)
+        if at < len(maxes) and (part := lists[at])[position := bisect_left(part, key)] == key:
+            merged._delete(at, position)
+        else:
+            missing.append(key)
+    return missing
+
+
 class KeyOrder:
     """An ordered set of byte strings, optimized for frequent inserts and rare scans.
 
@@ -139,12 +151,22 @@ class KeyOrder:
             if not deleted % DELETIONS_PER_PURGE and 4 * deleted > sum(map(len, self.runs)):
                 self._purge_run()
 
+    def discard_all(self, keys: list[bytes]) -> None:
+        """Batch version of `discard`."""
+        fresh = [key for key in keys if self._fresh.pop(key, True) is None]
+        keys = _remove(self._merged, [*filterfalse({*fresh}.__contains__, keys)])
+        self._tombstones.update(keys)
+        for _ in range(-(-len(keys) // DELETIONS_PER_PURGE)):
+            if 4 * len(self._tombstones) > sum(map(len, self.runs)):
+                self._purge_run()
+
     def _purge_run(self) -> None:
-        """Drop the deleted keys of the next run, and their tombstones."""
+        """Drop the deleted keys of the next run, and their tombstones. If few keys remain, end the run: many short runs
+        would send each new one to the sorted list."""
         number = self._purged = (self._purged + 1) % len(self.runs)
         self.runs[number] = self._drop_deleted(self.runs[number])
-        if not self.runs[number]:
-            del self.runs[number]
+        if len(self.runs[number]) <= RUN_KEYS // 2:
+            _insert(self._merged, sorted(self.runs.pop(number)))
             self._unsorted -= number < self._unsorted
             self._purged -= 1
 

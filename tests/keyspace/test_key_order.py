@@ -65,6 +65,9 @@ def test_key_order_behaves_like_a_sorted_set(seed: int) -> None:
             order.index_pending(rng.randrange(12))
         elif rng.random() < asked and keys:
             assert order.random(rng) in keys
+        elif rng.random() < 0.05:
+            order.discard_all(some := rng.sample(sorted(keys), min(len(keys), 6)))
+            keys.difference_update(some)
         else:
             key = rng.choice(universe)
             if key in keys:

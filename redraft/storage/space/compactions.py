@@ -21,6 +21,9 @@ from redraft.storage.space.tables import BOTTOM_LEVEL, Table, largest_compaction
 BASE_LEVEL_FILES = 4
 COMPACTION_FILES = 8
 """The limit of a compaction's input, in files of `Disk.file_bytes`."""
+LEVEL_0_FILES, LARGE_BYTES = 4, 512 << 20
+"""So many flushes are compacted together, and twice as many in a large database. That saves CPU, because each such
+compaction rewrites the whole base level."""
 MAX_LINKED_BYTES = 1 << 30
 """More than compactions write between two updates."""
 
@@ -54,7 +57,7 @@ class Compactions:
         self._disk.has_changed = True
         options.set_max_manifest_file_size(self._disk.file_bytes)
         for name, value in self._applied.items():
-            getattr(options, f"set_{name}")(value)
+            getattr(options, f"set_{name}".replace("level0", "level_zero"))(value)
 
     def _options(self) -> dict[str, int]:
         file_bytes = min(self._disk.file_bytes, self._max_file_bytes)
@@ -62,6 +65,7 @@ class Compactions:
             "target_file_size_base": file_bytes,
             "max_bytes_for_level_base": BASE_LEVEL_FILES * file_bytes,
             "max_compaction_bytes": COMPACTION_FILES * self._disk.file_bytes,
+            "level0_file_num_compaction_trigger": LEVEL_0_FILES * (2 if self.size_bytes > LARGE_BYTES else 1),
             "disable_auto_compactions": self.is_paused,
         }
 

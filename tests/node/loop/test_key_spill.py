@@ -63,6 +63,23 @@ def test_reads_of_spilled_keys_have_the_usual_replies_and_leave_them_on_disk(wor
     assert spilled_keys(world.node) == KEYS
 
 
+def test_the_keys_in_use_stay_in_memory_while_new_ones_pass_through():
+    world, hot = World(), [f"k{number}" for number in range(0, KEYS, 10)]
+    client = world.connect()
+    fill(client)
+    limit_keys(world.node, 600_000)
+    for batch in range(60):
+        client("MGET", *hot)
+        fill(client, 100, f"new{batch}:")
+        pass_time(world, 100)
+    database, totals = keyspace_of(world).databases[0], world.node.memory.value_cache.keys
+    assert database.spilled > 4000
+    assert totals.resident_bytes <= totals.limit_bytes
+    assert all(database.resident(key.encode()) == b"v" + key[1:].encode() for key in hot)
+    assert world.node.memory.value_cache.misses == 0
+    assert sum(database.resident(b"k%d" % number) is not None for number in range(KEYS)) < 2 * len(hot)
+
+
 def test_a_deleted_key_stays_deleted_before_and_after_a_flush_and_a_restart(world):
     client = world.connect()
     assert client.pipeline("DEL k1", "RENAME k2 moved", "PEXPIRE k3 1") == [1, b"OK", 1]
