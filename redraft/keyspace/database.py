@@ -247,6 +247,10 @@ class Database:
     def look_up(self, keys: Sequence[bytes]) -> None:
         """Announce that these keys are about to be used, so that any spilled ones are read together."""
 
+    def in_batches(self, keys: Sequence[bytes]) -> Iterator[bytes]:
+        """Iterate over many keys that are about to be used, with a `look_up` for each batch."""
+        return iter(keys)
+
     def unknown_among(self, keys: Sequence[bytes]) -> list[bytes]:
         """Those of `keys` that may be spilled, and were not looked up recently."""
         return []

@@ -82,7 +82,7 @@ def drop_index(context: Context, argv: list[bytes]) -> Reply:
         context.select(0)
         keys = _documents(context, definition) if len(argv) > 3 else []
         context.keyspace.define_indexes(definitions)
-        for key in keys:
+        for key in context.db.in_batches(keys):
             context.delete(key)
     return OK
 
@@ -93,7 +93,9 @@ def _documents(context: Context, definition: Definition) -> list[bytes]:
     condition = maybe_condition(schema)
     for prefix in definition.distinct_prefixes():
         keys = list(takewhile(lambda key: key.startswith(prefix), database.keys_from(prefix)))  # noqa: B023
-        for key in database.existing(keys, context.now_ms):
+        for key in database.in_batches(keys):
+            if not database.exists(key, context.now_ms):
+                continue
             try:
                 source = None if key_slot(key) in hidden else maybe_source(database, key, schema, context.now_ms)
                 if source is not None and (condition is None or condition.holds(key, source)):

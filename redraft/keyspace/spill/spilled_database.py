@@ -71,8 +71,7 @@ class SpilledDatabase(Database):
             return None
         return self.spill.keys.find(key)
 
-    def _in_batches(self, keys: Sequence[bytes]) -> Iterator[bytes]:
-        """Iterate over keys, looking them up ahead."""
+    def in_batches(self, keys: Sequence[bytes]) -> Iterator[bytes]:
         for first in range(0, len(keys), MAX_BATCH_KEYS):
             self.look_up(some := keys[first : first + MAX_BATCH_KEYS])
             yield from some
@@ -152,7 +151,7 @@ class SpilledDatabase(Database):
         return self.resident(key) if found is None else found.marker
 
     def stored_all(self, keys: list[bytes]) -> list[Stored]:
-        return cast("list[Stored]", list(map(self.stored, self._in_batches(keys))))
+        return cast("list[Stored]", list(map(self.stored, self.in_batches(keys))))
 
     def type_name(self, key: bytes, now_ms: int) -> bytes | None:
         stored = self.stored(key)
@@ -173,7 +172,7 @@ class SpilledDatabase(Database):
         return found.deadline_ms is None or now_ms < found.deadline_ms
 
     def existing(self, keys: list[bytes], now_ms: int) -> list[bytes]:
-        return [key for key in self._in_batches(keys) if self.exists(key, now_ms)]
+        return [key for key in self.in_batches(keys) if self.exists(key, now_ms)]
 
     def unexpired(self, keys: list[bytes], now_ms: int) -> list[bytes]:
         return self.existing(keys, now_ms) if self.has_expired(now_ms) else keys
@@ -185,7 +184,7 @@ class SpilledDatabase(Database):
     def volatile_among(self, keys: list[bytes]) -> list[bytes]:
         if not self.deadlines.spilled:
             return self.deadlines.among(keys)
-        return [key for key in self._in_batches(keys) if self.deadline(key) is not None]
+        return [key for key in self.in_batches(keys) if self.deadline(key) is not None]
 
     # Listing and sampling keys.
 
@@ -269,7 +268,7 @@ class SpilledDatabase(Database):
         Database.touch(self, key)
 
     def replace_all(self, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        for key in self._in_batches(keys):
+        for key in self.in_batches(keys):
             self._bring_back(key)
         Database.replace_all(self, keys, values)
 
@@ -341,7 +340,7 @@ class SpilledDatabase(Database):
             return True
 
     def delete_expired(self, now_ms: int, limit: int) -> int:
-        for key in self._in_batches(list(islice(self.due(now_ms), limit))):
+        for key in self.in_batches(list(islice(self.due(now_ms), limit))):
             self._bring_back(key)
         return Database.delete_expired(self, now_ms, limit)
 

@@ -69,8 +69,11 @@ def test_the_keys_in_use_stay_in_memory_while_new_ones_pass_through():
     fill(client)
     limit_keys(world.node, 600_000)
     for batch in range(60):
+        if batch == 40:  # uses are tracked only since the first keys have spilled
+            world.node.memory.value_cache.misses = 0
         client("MGET", *hot)
         fill(client, 100, f"new{batch}:")
+        world.node.flush()
         pass_time(world, 100)
     database, totals = keyspace_of(world).databases[0], world.node.memory.value_cache.keys
     assert database.spilled > 4000
@@ -78,6 +81,35 @@ def test_the_keys_in_use_stay_in_memory_while_new_ones_pass_through():
     assert all(database.resident(key.encode()) == b"v" + key[1:].encode() for key in hot)
     assert world.node.memory.value_cache.misses == 0
     assert sum(database.resident(b"k%d" % number) is not None for number in range(KEYS)) < 2 * len(hot)
+
+
+@pytest.mark.slow
+def test_the_reads_of_a_command_do_not_grow_with_the_spilled_keys():
+    lines = [
+        "GET k1", "GET none", "SET new 1", "SET k2 1", "DEL k3", "TTL k4", "PERSIST k5", "RENAME k6 moved", "DBSIZE",
+        "INFO keyspace", "SCAN 0", "SCAN 0 TYPE string", "SCAN 0 MATCH {tag}*", "KEYS {tag}*", "RANDOMKEY",
+        "MEMORY USAGE k7", "MEMORY STATS", "SWAPDB 1 2", "FLUSHDB",
+    ]  # fmt: skip
+    costs = []
+    for keys in (2500, 25_000):
+        world = World()
+        client = world.connect()
+        fill(client, keys)
+        fill(client, 5, "{tag}")
+        spill_all(world)
+        assert spilled_keys(world.node) == keys + 5
+        store, image, read = keyspace_of(world).cold_store, world.image, []
+        store.source = lambda key, image=image, read=read: read.append(key) or image.read(key)
+        store.batch_source = lambda keys, store=store: list(map(store.source, keys))
+        store.range_source = lambda *bounds, image=image, read=read: (
+            read.extend(rows := image.list_keys(*bounds)) or rows
+        )
+        costs.append([])
+        for line in lines:
+            assert not isinstance(client(line), Exception), line
+            costs[-1].append(len(read))
+            read.clear()
+    assert {line: (small, large) for line, small, large in zip(lines, *costs, strict=True) if large > small + 64} == {}
 
 
 def test_a_deleted_key_stays_deleted_before_and_after_a_flush_and_a_restart(world):

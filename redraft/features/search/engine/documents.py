@@ -18,10 +18,9 @@ from redraft.features.search.engine.numbers import maybe_number, maybe_point
 from redraft.features.search.engine.schema import GEO, NUMERIC, TAG, TEXT, VECTOR, Field, Schema
 from redraft.keyspace.cold.marker import Cold, type_name_of
 from redraft.keyspace.database import Database
-from redraft.values import codec
 from redraft.values.hash import Hash
 from redraft.values.hash_view import visible
-from redraft.values.packed import Packed, maybe_fields, unpack
+from redraft.values.packed import Packed, from_record, maybe_fields, unpack
 
 Cell = float | bytes | None
 """A field's value in a result."""
@@ -236,15 +235,14 @@ def maybe_source(database: Database, key: bytes, schema: Schema, now_ms: int) ->
     """A key's value, if it has the schema's type. Fields that have expired by `now_ms` are hidden; the key's own
     deadline is ignored. Raises ColdReadError."""
     value: Any = database.stored(key)
+    type_name = (Document if schema.is_json else Hash).type_name
+    if type(value) is Cold and value.type_name == type_name:
+        value = from_record(database.record(key))[0]
     if type(value) is Packed and not schema.is_json and (fields := maybe_fields(value)) is not None:
         return _Fields(fields)
-    if value is None or type_name_of(value) != (Document if schema.is_json else Hash).type_name:
+    if value is None or type_name_of(value) != type_name:
         return None
-    if type(value) is Cold:
-        value = codec.decode(database.cold_store.read(database.generation, key))[0]
-    elif type(value) is Packed:
-        value = unpack(value)
-    return source_of(value, now_ms)
+    return source_of(unpack(value) if type(value) is Packed else value, now_ms)
 
 
 def source_of(value: Any, now_ms: int) -> Source:
