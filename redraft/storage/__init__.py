@@ -10,7 +10,7 @@ to a node. The manual pages are docs/disk.md and docs/recovery.md.
 | Topic | Modules |
 |---|---|
 | The log | `log_store`, `group_log`, `log_records` (the format), `sideloaded` (large entries), `synced` |
-| Images | `image`, `image_records` (the format), `open_images`, `checkpoint_writer` |
+| Images | `image`, `image_records` (the format), `open_images`, `checkpoint_writer`, `read_ahead` |
 | Disk space | `reclaim`, and the package `space` |
 | Corruption in a running node | `scrub`, `log_copy`, `loss_journal` |
 | Reading a stopped node | `stopped`, `log_reader`, `image_reader` |
