@@ -33,7 +33,7 @@ from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
 from functools import partial
-from itertools import chain, filterfalse, islice
+from itertools import chain, islice
 from operator import getitem
 from random import Random
 from typing import Any, Protocol
@@ -296,12 +296,6 @@ class Database:
             or (self.in_flight is not None and self.in_flight.includes(key))
             or (self.set_aside is not None and self.set_aside.includes(key))
         )
-
-    def flushed_among(self, keys: list[bytes]) -> list[bytes]:
-        """Batch version of `is_flushed`."""
-        if self.dirty_slots or self.in_flight is not None or self.set_aside is not None:
-            return list(filter(self.is_flushed, keys))
-        return list(filterfalse(self.dirty_strings.__contains__, filterfalse(self.dirty.__contains__, keys)))
 
     def has_unflushed_changes(self) -> bool:
         """Whether `is_flushed` may be false for any key."""

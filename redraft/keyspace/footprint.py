@@ -225,20 +225,6 @@ class Footprint:
         if type(value) is not bytes:
             self.held_bytes += counted_bytes(value) - size
 
-    def on_spilled(self, keys: list[bytes], values: list[Stored]) -> None:
-        """Count keys that leave memory with these values, which are cold from now on."""
-        if {bytes}.issuperset(map(type, values)):
-            size = sum(map(len, cast("list[bytes]", values)))
-            self.cold_bytes += size
-            self.cold_values += len(values)
-        else:
-            size = sum([
-                value.counted_bytes if type(value) is Cold else self.on_unloaded(key, value, may_spill=True)
-                for key, value in zip(keys, values, strict=True)
-            ])  # fmt: skip
-        self.spilled_key_bytes += sum(map(len, keys))
-        self.spilled_value_bytes += size
-
     def add_spilled(self, keys: int, all_key_bytes: int, all_value_bytes: int) -> None:
         """Count the keys that a restart has not loaded, given the totals that include the others."""
         self.spilled_key_bytes = all_key_bytes - self.key_bytes

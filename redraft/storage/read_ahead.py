@@ -55,5 +55,5 @@ def _block_map(path: Path, size_bytes: int) -> tuple[list[bytes], list[int]]:
     """The separator key and the offset of the first block of each stride. One more offset ends the last stride."""
     file = BlockFile(path, size_bytes)
     separators = file.separators(STRIDE_BLOCKS)
-    data_bytes = file.number(b"rocksdb.data.size") if separators else 0
-    return [key for key, _ in separators], [*(offset for _, offset in separators), data_bytes or 0]
+    data_bytes = (file.number(b"rocksdb.data.size") or size_bytes) if separators else 0
+    return [key for key, _ in separators], [*(offset for _, offset in separators), data_bytes]

@@ -7,7 +7,7 @@
 | cold | a marker (`keyspace.cold`) | flushed, and least recently used while the node is over `value-cache-size` |
 | paged | a header, with pages in any of these states (`values.btree`) | above `paged-value-size` |
 
-A flushed key may leave memory too (`keyspace.spill`). The state is local to a replica and never affects a
+A key with a cold value may leave memory too (`keyspace.spill`). The state is local to a replica and never affects a
 reply or a digest. A lookup makes a value live, and it stays the same object until the command ends: only
 `ValueCache.trim` packs and unloads.
 

@@ -19,6 +19,8 @@ FITTING_SHARE = 3 / 4
 SPILLING_DIVISOR = 3
 """While they do not fit, they get at most this fraction of the ceiling. Dicts with a steady turnover are larger than
 others, and RocksDB needs more memory as the image grows."""
+WITH_VALUES_SHARE = 7 / 8
+"""Keys with resident values may take this share of the limit. The others can spill."""
 
 
 class KeyTotals:
@@ -35,20 +37,18 @@ class KeyTotals:
         self.max_limit_bytes = NO_LIMIT
         """Tests and the simulator lower this, to spill a few keys."""
         self.large_bytes = self.counted_bytes = NO_LIMIT
-        self.resident_bytes = 0
-        """What the keys in memory take."""
+        self.resident_keys = self.resident_bytes = 0
+        """The keys in memory, and what they take."""
         self.all_bytes = 0
         """What all keys would take in memory."""
         self.loaded_bytes = 0
         """What all keys would take with their values, apart from pages."""
-        self.sizes: dict[CachedDatabase, tuple[int, int, int]] = {}
-        """Each counted database's part of those three."""
+        self.sizes: dict[CachedDatabase, tuple[int, int, int, int]] = {}
+        """Each counted database's part of those four."""
         self.unindexed: dict[CachedDatabase, None] = {}
         """The counted databases whose keys cannot spill."""
         self.spilled: dict[CachedDatabase, None] = {}
         """The databases that have had spilled keys. `key_spill` removes them."""
-        self.is_stuck = False
-        """Whether no key could spill, and no flush has completed since."""
         self.spills = 0
         """How often a key has left memory."""
 
@@ -84,9 +84,10 @@ class KeyTotals:
         """Update a database's part of the totals."""
         old = self.sizes.pop(database, None)
         if old is not None:
-            self.resident_bytes -= old[0]
-            self.all_bytes -= old[1]
-            self.loaded_bytes -= old[2]
+            self.resident_keys -= old[0]
+            self.resident_bytes -= old[1]
+            self.all_bytes -= old[2]
+            self.loaded_bytes -= old[3]
         if not database.size:
             self.unindexed.pop(database, None)
             return
@@ -97,7 +98,8 @@ class KeyTotals:
             resident -= PER_DEADLINE_BYTES * deadlines.spilled
             self.spilled[database] = None
         loaded = total + footprint.held_bytes - footprint.paged_bytes
-        self.sizes[database] = resident, total, loaded
+        self.sizes[database] = database.size - database.spilled, resident, total, loaded
+        self.resident_keys += database.size - database.spilled
         self.resident_bytes += resident
         self.all_bytes += total
         self.loaded_bytes += loaded
@@ -105,3 +107,10 @@ class KeyTotals:
             self.unindexed.pop(database, None)
         else:
             self.unindexed[database] = None
+
+    def value_limit_bytes(self, value_bytes: int, values: int) -> int:
+        """The most that resident values may take so that enough keys can spill, given their size and number now."""
+        if self.fits or not (values and self.resident_keys) or len(self.unindexed) == len(self.sizes):
+            return NO_LIMIT
+        max_values = WITH_VALUES_SHARE * self.limit_bytes * self.resident_keys / self.resident_bytes
+        return max(1, int(max_values * value_bytes / values))

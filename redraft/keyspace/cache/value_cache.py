@@ -1,7 +1,6 @@
 """A node's value cache: the budget that its shards share, and the entry points for the keyspace and the event loop.
 
-Accesses are tracked only once half of the budget is in use or keys spill, so a data set that fits pays nothing for the
-policy.
+Accesses are tracked only once half of the budget is in use, so a data set that fits pays nothing for the policy.
 """
 
 from __future__ import annotations
@@ -136,7 +135,7 @@ class ValueCache:
         self._decoded_limit_bytes = min(MAX_DECODED_BYTES, limit_bytes // DECODED_DIVISOR)
         self.pages.max_live_bytes = min(MAX_LIVE_BYTES, limit_bytes // DECODED_DIVISOR)
         self._limit_pages()
-        if self.resident_bytes <= limit_bytes // 2 and self.keys.fits:
+        if self.resident_bytes <= limit_bytes // 2:
             self.recency = self._replacement = None
 
     def begin_converting(self) -> None:
@@ -277,17 +276,9 @@ class ValueCache:
     def on_flushed(self) -> None:
         """Note that a flush has completed, so that its values can be unloaded."""
         self.request_trim()
-        self.keys.is_stuck = False
         if self._replacement is not None:
             self._replacement.on_changed()
             self._replacement.awaits_flush = False
-
-    def on_spilled(self, database: CachedDatabase, keys: int) -> None:
-        """Note that some keys have left memory, with their values."""
-        self.keys.spills += keys
-        resident_bytes = self.resident_bytes
-        self._measure([database])
-        self._trimmed_bytes -= resident_bytes - self.resident_bytes
 
     def tick(self) -> bool:
         """Pack some decoded collections, so that none stays live for long without use. Called in the Raft tick after a
@@ -332,7 +323,7 @@ class ValueCache:
         self._measure(changed)
         if changed and self._replacement is not None:
             self._replacement.on_changed()
-        if self._replacement is not None or self.resident_bytes > self.limit_bytes // 2 or not self.keys.fits:
+        if self._replacement is not None or self.resident_bytes > self.limit_bytes // 2:
             self._unload_surplus()
         self._trimmed_bytes = self.resident_bytes
         if self._paged or self.pages.size_bytes:
@@ -394,6 +385,10 @@ class ValueCache:
     def resident_bytes(self) -> int:
         """The memory of the values that are not cold, as of the last `trim`."""
         return self._bytes + self._decoded.size_bytes + self.pages.size_bytes
+
+    def limit_for_spilling(self) -> int:
+        """The highest budget at which enough values are cold for the keys to stay within their limit."""
+        return self.keys.value_limit_bytes(self._bytes, self._values) + self.resident_bytes - self._bytes
 
     @property
     def paged_bytes(self) -> int:

@@ -6,7 +6,7 @@ cache, this is local to a replica and affects no reply or digest. A small node u
 1. **Indexing.** Once a node is large, its flushes also maintain the image's *key index*: rows that order the keys by
    name, by scan position and by deadline (`rows`, `row_flush`). The existing keys get their rows in the background
    (`indexing`). The meta record has each database's counts (`keyspace.stored_index`).
-2. **Spilling.** When memory is short, the oldest flushed keys leave the dicts (`residency`). The database becomes
+2. **Spilling.** When memory is short, flushed keys with cold values leave the dicts (`residency`). The database becomes
    a `SpilledDatabase`, so that the methods of any other pay nothing for this.
 3. **Lookups.** A key that is not in memory is looked up by its record (`stored_keys`). A write first brings it back.
    Scans and expiry merge the rows with the keys in memory.

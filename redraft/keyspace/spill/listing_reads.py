@@ -55,13 +55,14 @@ def of_warm_up(database: SpilledDatabase) -> Sequence[ColdKey]:
 
 
 def of_samples(database: Database, count: int) -> Sequence[ColdKey]:
-    """The reads for the next `count` spilled keys that `Database.sample` returns, with their records."""
+    """The reads for the spilled ones among the next `count` keys that `Database.sample` returns, with their records."""
     if not isinstance(database, SpilledDatabase):
         return ()
     orders = database.spill.orders
     start = orders.sampled_to
-    if start is None:
+    if start is None or not database.spilled:
         return ()
+    count = count * database.spilled // database.size
     return _reads(
         database, Order.POSITION, start, None, lambda: records_of(database, orders.sample_from(start, count)[0])
     )

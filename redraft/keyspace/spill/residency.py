@@ -1,18 +1,19 @@
 """Moves keys between memory and the image: spills them, starts a restarted database without them, and warms it up.
 
-Keys spill by the second-chance policy. A dict keeps its keys in the order of their arrival, so a sweep takes the first
-ones of each segment. A key whose value is resident and was used recently (`cache.recency`) moves to the end instead.
+Only a key with a cold value spills. So the value cache's choice of the least recently used serves for keys too, and
+`KeyTotals.value_limit_bytes` makes sure that enough values are cold.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from itertools import islice
+from itertools import compress, repeat
+from operator import is_
 from typing import cast
 
 from redraft.keyspace.cache.value_cache import ValueCache
-from redraft.keyspace.cold.marker import Cold, Stored
+from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.database import Database
 from redraft.keyspace.expiry_index import Position
 from redraft.keyspace.segments import SEGMENTS, segment_of
@@ -21,52 +22,28 @@ from redraft.keyspace.spill.spilled_database import SpilledDatabase, as_spilled
 from redraft.keyspace.stored_index import Summary
 
 SPILLED_KEYS = 256
-"""The number of keys that are examined in one step."""
-SWEEPS_PER_ROUND = 8
-"""One sweep examines this fraction of the keys in memory."""
-RECENT_EPOCHS = 4
-"""A value that was used within so many epochs keeps its key in memory. Each sweep ends an epoch."""
+"""The number of keys that spill in one step."""
 WARMED_KEYS = 256
 """The number of rows that one step of a warm-up reads."""
 
 
-def sweep(cache: ValueCache) -> Iterator[int]:
-    """Spill the oldest keys of a node, and yield the number of each step. Databases take turns, by segment."""
-    for number in range(SEGMENTS):
-        for database in cast("list[Database]", [*cache.keys.sizes]):
-            if database not in cache.keys.unindexed and (segment := database.segments[number]):
-                keys = list(islice(segment, 1 + len(segment) // SWEEPS_PER_ROUND))
-                for first in range(0, len(keys), SPILLED_KEYS):
-                    yield _examine(database, number, keys[first : first + SPILLED_KEYS])
-    if cache.recency is not None:
-        cache.recency.advance()
-
-
-def _examine(database: Database, number: int, keys: list[bytes]) -> int:
-    """Spill those keys of one segment that may, and move the others to its end. Returns how many have spilled."""
+def spill(database: Database, number: int, keys: list[bytes]) -> int:
+    """Remove those keys of one segment from memory that may spill. Returns their number."""
     index, segment, store = database.stored_index, database.segments[number], database.cold_store
     if index is None or not index.is_usable or store.failures.lost or store.withdrawn:
         return 0
-    keys = list(filter(segment.__contains__, keys))
-    victims = keys
-    if (recency := database.cache.recency) is not None:
-        stamps, mask, recent = recency.stamps, recency.mask, max(0, recency.epoch - RECENT_EPOCHS)
-        victims = [key for key in keys if stamps[hash(key) & mask] <= recent or type(segment[key]) is Cold]
-    victims = database.flushed_among(index.untoggled(victims))
-    if index.pinned or database.footprint.paged:
-        victims = [key for key in victims if key not in index.pinned and key not in database.footprint.paged]
-    if victims:
-        _spill(as_spilled(database), segment, victims)
-    for key in filter(segment.__contains__, keys) if len(victims) < len(keys) else ():
-        segment[key] = segment.pop(key)
-    return len(victims)
-
-
-def _spill(database: SpilledDatabase, segment: dict[bytes, Stored], keys: list[bytes]) -> None:
-    """Remove flushed keys of one segment from memory."""
-    store, values = database.cold_store, list(map(segment.pop, keys))
+    keys = [
+        key
+        for key in index.untoggled(keys)
+        if type(segment.get(key)) is Cold and key not in index.pinned and database.is_flushed(key)
+    ]
+    if not keys:
+        return 0
+    database = as_spilled(database)
+    markers = cast("list[Cold]", list(map(segment.pop, keys)))
     database.spilled += len(keys)
-    database.footprint.on_spilled(keys, values)
+    database.footprint.spilled_key_bytes += sum(map(len, keys))
+    database.footprint.spilled_value_bytes += sum([marker.counted_bytes for marker in markers])
     database.order.discard_all(keys)
     database.positions.prepare(len(keys))
     database.positions.discard(database.size - database.spilled, len(keys))
@@ -76,7 +53,21 @@ def _spill(database: SpilledDatabase, segment: dict[bytes, Stored], keys: list[b
     database.spill.orders.on_spilled(keys, min(deadlines, default=None))
     for key in keys if store.staged else ():
         store.staged.pop((database.generation, key), None)  # its deadline may be out of date
-    database.cache.on_spilled(database, len(keys))
+    database.cache.keys.spills += len(keys)
+    database.cache.keys.measure(database)
+    return len(keys)
+
+
+def sweep(cache: ValueCache) -> Iterator[int]:
+    """Spill all keys of a node that may spill. Yields the number of each step. Databases take turns, by segment."""
+    for number in range(SEGMENTS):
+        for database in cast("list[Database]", [*cache.keys.sizes]):
+            has_candidates = database.footprint.cold_values > database.spilled and database not in cache.keys.unindexed
+            if has_candidates and (segment := database.segments[number]):
+                keys = list(compress(segment, map(is_, map(type, segment.values()), repeat(Cold))))
+                yield 0
+                for first in range(0, len(keys), SPILLED_KEYS):
+                    yield spill(database, number, keys[first : first + SPILLED_KEYS])
 
 
 def add_unloaded(database: Database, summary: Summary) -> None:

@@ -30,7 +30,7 @@ MAX_STEPS = 64
 STEP_BYTES = 8192
 """Growth by this much adds a step of spilling or of urgent indexing, which covers several times as much."""
 REST_MS = 1000
-"""The longest pause after the sweeps have passed over all keys, and found none to spill."""
+"""The pause after a sweep that found no key to spill."""
 OLD_KEYS_PER_FLUSH, OLD_KEYS_FACTOR = 500_000, 4
 """One flush writes the rows of at most so many existing keys, and of at most this multiple of its changed keys. With
 fewer, the index of a fast-growing shard would not be complete in time."""
@@ -44,8 +44,7 @@ class KeySpill:
         self._cache = node.memory.value_cache
         self._totals = self._cache.keys
         self._sweep: Iterator[int] = iter(())
-        self._idle_sweeps = 0
-        """The number of sweeps that have begun since a key last spilled."""
+        self._has_sweep_spilled = True
         self._rests_until_ms = 0
         self._last_bytes = 0
         """The keys' resident size after the last step."""
@@ -64,7 +63,7 @@ class KeySpill:
     def _spill_during_replay(self) -> None:
         """The replay at startup has no ticks, and its clock does not advance."""
         self._rests_until_ms = 0
-        self._idle_sweeps = 0
+        self._has_sweep_spilled = True
         while self._node.loading and self._spill():
             pass
 
@@ -97,31 +96,16 @@ class KeySpill:
 
     def _spill(self) -> bool:
         """Spill some keys if they exceed the limit. Returns whether there may be more to do."""
-        totals = self._totals
-        if totals.resident_bytes <= totals.limit_bytes or (
-            totals.is_stuck and self._node.steady_ms < self._rests_until_ms
-        ):
+        if self._totals.resident_bytes <= self._totals.limit_bytes or self._node.steady_ms < self._rests_until_ms:
             return False
         if (count := next(self._sweep, None)) is not None:
-            if count:
-                self._idle_sweeps = 0
+            self._has_sweep_spilled |= count > 0
             return True
-        if self._idle_sweeps > residency.SWEEPS_PER_ROUND + residency.RECENT_EPOCHS:
-            self._idle_sweeps = 0
-            totals.is_stuck = True
-            self._rests_until_ms = self._node.steady_ms + REST_MS
-            self._request_flushes()
-            return False
-        self._idle_sweeps += 1
         self._sweep = residency.sweep(self._cache)
-        return True
-
-    def _request_flushes(self) -> None:
-        """Flush the shards whose keys cannot spill for lack of that."""
-        stores = {each.cold_store for each in self._totals.sizes if each.has_unflushed_changes()}
-        for shard_ctx in self._node.shards:
-            if shard_ctx.shard.keyspace.cold_store in stores:
-                self._node.storage.flush_pacer.request(shard_ctx.shard)
+        has_spilled, self._has_sweep_spilled = self._has_sweep_spilled, False
+        if not has_spilled:
+            self._rests_until_ms = self._node.steady_ms + REST_MS
+        return has_spilled
 
     # Indexing.
 

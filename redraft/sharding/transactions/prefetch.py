@@ -10,14 +10,15 @@ from collections.abc import Iterator
 from itertools import chain
 
 from redraft.commands.table import CommandTable
+from redraft.commands.traits import WALKS_KEYS
 from redraft.commands.value_keys import named_keys, value_keys
 from redraft.keyspace.cache.staging import cold_among
 from redraft.keyspace.cold.store import ColdKey
-from redraft.keyspace.keyspace import Keyspace
 from redraft.node.resources import NodeResources
 from redraft.node.shard_context import ShardContext
 from redraft.node.transport.transaction_messages import Probe, Submit
-from redraft.shard.cold_keys import command_of, of_calls
+from redraft.shard.cold_keys import command_of, of_call, of_calls
+from redraft.shard.shard import Shard
 from redraft.sharding.transactions.operation import Operation
 from redraft.slots import key_slot
 
@@ -28,6 +29,9 @@ def operation_keys(node: NodeResources[ShardContext], operation: Operation) -> I
         command = command_of(node.table, argv)
         if command is None:
             continue
+        if WALKS_KEYS in command.traits and not command.has_keys and node.memory.value_cache.keys.spilled:
+            for shard in [shard_ctx.shard for shard_ctx in node.shards]:
+                yield from of_call(shard.keyspace, command, argv, number, shard.executor.read_context)
         read = dict.fromkeys(value_keys(command, argv))
         for key in named_keys(command, argv) if node.memory.value_cache.keys.spilled else read:
             index = node.slot_map.shard_indexes[key_slot(key)]
@@ -35,11 +39,11 @@ def operation_keys(node: NodeResources[ShardContext], operation: Operation) -> I
                 yield from cold_among(database, [key] if key in read else (), [key])
 
 
-def message_keys(keyspace: Keyspace, table: CommandTable, message: Probe | Submit) -> Iterator[ColdKey]:
+def message_keys(shard: Shard, table: CommandTable, message: Probe | Submit) -> Iterator[ColdKey]:
     """The cold keys of a lock holder's message."""
     if isinstance(message, Probe):
         sections = [(database, [argv]) for database, argv in message.calls]
     else:
         sections = [(section.database, section.commands) for section in message.sections]
     for database, argvs in sections:
-        yield from chain.from_iterable(of_calls(keyspace, table, argvs, database))
+        yield from chain.from_iterable(of_calls(shard.keyspace, table, argvs, database, shard.executor.read_context))

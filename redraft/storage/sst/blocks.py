@@ -95,7 +95,9 @@ class BlockFile:
         if _salt_of(handle, raw) != self._salt:
             return None
         if (compression := raw[handle.size]) not in (_UNCOMPRESSED, _SNAPPY):
-            raise StorageError(f"{self._path} has the compression type {compression}, which repair cannot read")
+            raise StorageError(
+                f"{self._path} has the compression type {compression}, which redraft cannot read by itself"
+            )
         stored = raw[: handle.size]
         return bytes(snappy.decompress_raw(stored)) if compression == _SNAPPY else stored
 

@@ -84,6 +84,23 @@ def test_the_keys_in_use_stay_in_memory_while_new_ones_pass_through():
 
 
 @pytest.mark.slow
+def test_reading_each_spilled_hash_once_does_not_displace_those_in_use():
+    world, hot, others = World(), range(200), range(200, 6000)
+    client = world.connect()
+    client.pipeline(*[f"HSET h{number} f v" for number in (*hot, *others)])
+    limit_keys(world.node, 450_000)
+    for _ in range(30):
+        client.pipeline(*[f"HGET h{number} f" for number in hot])
+        pass_time(world, 100)
+    database = keyspace_of(world).databases[0]
+    assert database.spilled > len(others) // 2
+    for first in others[::100]:
+        assert client.pipeline(*[f"HGET h{number} f" for number in range(first, first + 100)]) == [b"v"] * 100
+        pass_time(world, 100)
+    assert sum(database.resident(b"h%d" % number) is not None for number in hot) > 0.9 * len(hot)
+
+
+@pytest.mark.slow
 def test_the_reads_of_a_command_do_not_grow_with_the_spilled_keys():
     lines = [
         "GET k1", "GET none", "SET new 1", "SET k2 1", "DEL k3", "TTL k4", "PERSIST k5", "RENAME k6 moved", "DBSIZE",

@@ -73,9 +73,9 @@ class ActiveExpiry:
         self._pause = node.clients.pause
         self._prefetcher = prefetcher
         self._prefetching: set[int] = set()
-        """The databases whose next cycle waits for cold hashes."""
+        """The databases whose next cycle waits for the disk."""
         self._prefetched: set[int] = set()
-        """The databases whose next cycle has already waited for cold hashes."""
+        """The databases whose next cycle has already waited for its records."""
         self._proposed_ms: dict[int, int] = {}
         """The leader's clock at each database's last cycle."""
         self._checked_ms = node.steady_ms
@@ -216,7 +216,7 @@ class ActiveExpiry:
         return number in self._prefetching
 
     def _prefetch(self, number: int, clock_ms: int) -> bool:
-        """Start reading the cold hashes of a database's next cycle, and return whether the cycle must wait."""
+        """Start reading the records for a database's next cycle, and return whether the cycle must wait."""
         if self._prefetcher.is_active and number not in self._prefetched:
             cursor = self._maybe_cursor(number)
             starts = (cursor.first_key, cursor.first_hash) if cursor else (START, START)

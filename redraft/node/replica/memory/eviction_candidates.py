@@ -32,7 +32,7 @@ EVICTIONS_PER_SAMPLE = 16
 MAX_SKIPPED_KEYS = 4096
 """How many duplicates are skipped in search of a candidate."""
 PREFETCHED_KEYS = 1024
-"""How many spilled keys of a database are read ahead while the disk is slow. That is repeated after half of them."""
+"""How many candidates of a database are read ahead while the disk is slow. That is repeated after half of them."""
 
 DbKey = tuple[int, bytes]
 """A database number and a key."""

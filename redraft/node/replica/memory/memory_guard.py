@@ -77,6 +77,7 @@ class MemoryGuard:
         budget = min(budget, max(minimum, resident + available - capacity // SHRINK_DIVISOR))
         if self._keys.loaded_bytes > self._keys.large_bytes or self._keys.spilled:
             self._limit_keys(capacity, available)
+            budget = min(budget, self._cache.limit_for_spilling())
         if budget != self._budget_bytes:
             self._budget_bytes = budget
             self._cache.set_limit(budget)

@@ -76,7 +76,7 @@ def _maybe_stage(
         return None
     if branch.lock.keys.is_whole:  # such a lock delays readers only once it is prepared
         return None
-    if node.memory.prefetcher.is_active and any(message_keys(shard.keyspace, node.table, submit)):
+    if node.memory.prefetcher.is_active and any(message_keys(shard, node.table, submit)):
         return None
     batch = commit_batch(node, submit, node.id)
     batch.data = with_time(batch.data, time_ms)

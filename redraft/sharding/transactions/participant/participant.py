@@ -152,7 +152,7 @@ class Participant:
 
     def _awaits_values(self, branch: Branch, message: Submit | Probe) -> bool:
         """Whether a message must wait for cold values. To the protocol, it has not arrived until then."""
-        keys = message_keys(self._shard.keyspace, self._node.table, message)
+        keys = message_keys(self._shard, self._node.table, message)
         return self._node.memory.prefetcher.defers(keys, partial(self._redeliver, branch, message))
 
     def _redeliver(self, branch: Branch, message: Submit | Probe) -> None:

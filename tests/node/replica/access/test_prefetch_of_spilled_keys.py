@@ -179,6 +179,21 @@ def test_a_split_waits_for_the_keys_that_it_copies_and_deletes(monkeypatch):
     assert [disk.waits for disk in disks] == [[], []]
 
 
+@pytest.mark.parametrize("lines", [["KEYS k29?"], ["MULTI", "SCAN 0 MATCH k29?", "EXEC"]])
+def test_a_listing_of_several_shards_waits_for_their_rows(monkeypatch, lines):
+    fleet = spilled_fleet()
+    client = fleet[1].connect()
+    say(fleet, client, "REDRAFT SPLIT 1")
+    run_with_jobs(fleet, 6000)
+    disk = SlowDisk(fleet[1], monkeypatch)
+    for line in lines:
+        client.ask(line)
+    run_with_jobs(fleet, 500)
+    assert all(f"k29{digit}" in str(replies) for replies in [client.replies()] for digit in range(10))
+    assert disk.read_aheads
+    assert disk.waits == []
+
+
 def test_the_warm_up_waits_for_its_rows_and_records(world, disk):
     lift_key_limit(world.node)
     pass_time(world, 1000)
