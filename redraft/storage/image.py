@@ -70,6 +70,8 @@ RESTART_BYTES = 512 << 10
 """Opening a database writes a manifest, an info log and options."""
 BLOOM_BITS = 10
 """Filter bits per key. Every flush spans the key range, so a point read would otherwise read a block of each."""
+VERIFIED_ROWS = 16
+"""So many rows are verified in one step. A key has up to three, and only their checksums matter."""
 NEW_FILE, NEW_PARTS_FILE, NEW_META_FILE = "flush.sst", "flush-parts.sst", "flush-meta.sst"
 """A flush's SST files, for records, for parts of split records, and for the spacer (`ImageWriter`)."""
 NEW_FILES = "flush*.sst"
@@ -367,11 +369,11 @@ class Image:
         return read_items(), read_page
 
     def verify(self) -> Generator[tuple[bytes, bytes]]:
-        """Verify the checksums of the stored records and pages, one per step. Raises CorruptDataError."""
+        """Verify all checksums. Each step yields a record, a page, or one of several rows. Raises CorruptDataError."""
         yield from self.items()
         if self._exists:
             with self._pin(), self._read():
-                yield from after_records(self._db.iter(_scan_options()))
+                yield from after_records(self._db.iter(_scan_options()), VERIFIED_ROWS)
 
     def _translated(self, found: Iterator[tuple[bytes, bytes]], pin: _Pin) -> Iterator[tuple[bytes, bytes]]:
         """Yield the records and unpin the image after the last, or when the caller stops. An exception keeps the

@@ -94,12 +94,16 @@ def _records(iterator: RdictIter, parts: RdictIter) -> Iterator[tuple[bytes, byt
     iterator.status()
 
 
-def after_records(iterator: RdictIter) -> Iterator[tuple[bytes, bytes]]:
-    """Iterate over the parts, the rows, the pages and the meta record. RocksDB errors are not translated."""
+def after_records(iterator: RdictIter, rows_per_step: int = 1) -> Iterator[tuple[bytes, bytes]]:
+    """Iterate over the parts, the rows, the pages and the meta record. Each row that is yielded is followed by
+    `rows_per_step` - 1 entries that are only read. RocksDB errors are not translated."""
     iterator.seek(FIRST_PART)
-    while iterator.valid():
-        yield iterator.key(), iterator.value()
-        iterator.next()
+    step, valid = iterator.next, iterator.valid
+    while valid():
+        yield (key := iterator.key()), iterator.value()
+        for _ in range(rows_per_step if key.startswith(ROWS_PREFIX) else 1):
+            if valid():
+                step()
     iterator.status()
 
 

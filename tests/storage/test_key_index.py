@@ -1,12 +1,14 @@
 """Images with a key index, in RocksDB."""
 
 from collections import Counter
+from contextlib import closing
 
 import pytest
 
+from redraft.errors import CorruptDataError
 from redraft.keyspace.spill.rows import ROWS_PREFIX
 from redraft.storage.image import Image
-from redraft.storage.image_records import FIRST_PART, FORMAT, META_KEY
+from redraft.storage.image_records import FIRST_PART, FORMAT, META_KEY, ImageMeta
 from support.spilling import limit_keys, spilled_keys
 
 
@@ -91,3 +93,19 @@ def test_rows_follow_the_parts_of_a_split_record(open_node):
     node = open_node()
     node.node.memory.prefetcher.latency.forced = False
     assert (node.call(b"KEYS", b"l*"), node.call(b"STRLEN", b"long")) == ([b"long"], 600_000)
+
+
+@pytest.mark.parametrize("share", [0.05, 0.4, 0.8])
+def test_verifying_finds_corruption_in_any_row_although_it_yields_few(tmp_path, share):
+    rows = [ROWS_PREFIX + b"%09d" % number for number in range(5000)]
+    with closing(Image(tmp_path / "image")) as image:
+        writer = image.writer()
+        writer.put_all(rows, [b""] * len(rows))
+        writer.finish(ImageMeta(FORMAT, 1, b""))
+        assert len([*image.verify()]) < len(rows) // 10
+    (path,) = image.path.glob("*.sst")
+    data = bytearray(path.read_bytes())
+    data[int(share * len(data))] ^= 1
+    path.write_bytes(data)
+    with closing(Image(image.path)) as image, pytest.raises(CorruptDataError):
+        list(image.verify())
