@@ -31,7 +31,7 @@ def of_listing(context: Context, database: Database, command: Command, argv: lis
         call = key_scans.parse_scan(context, scan_argv)
     except CommandError:
         return ()
-    if database.expiry_index.spilled_floor_ms > max(context.now_ms, context.clock_ms):
+    if not listing_reads.may_be_due(database, max(context.now_ms, context.clock_ms)):
         return _of_scan(context, database, call, reads_records=call.type_name is not None)
     return listing_reads.by_deadline(database, then=partial(_of_scan, context, database, call, reads_records=True))
 

@@ -7,6 +7,9 @@ random keys, and checks every reply. After each stage, the replicas' digests mus
     tools/drill keys --millions 2 --capacity-mb 300
     tools/drill keys --millions 20 --capacity-mb 1024 --directory /var/tmp
 
+The second takes three hours on two cores. To run it in parts, add `--keep DIR --until STAGE`, and later repeat the
+command with the same directory.
+
 The exit status is 1 if any data differs, or if a node's peak RSS exceeds its capacity and the runtime's allowance.
 """
 
@@ -17,12 +20,13 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from itertools import batched
 from pathlib import Path
 from random import Random
 from typing import Any
 
+import msgspec
 from benchmarks.common import add_directory_option, add_json_option, positive, temporary_directory, write_json
 from benchmarks.keys import name_of, value_of
 
@@ -36,17 +40,20 @@ EXPIRING, CHANGING = 0, 1
 """The remainders of the key numbers that expire together, and of those that the traffic changes."""
 CHANGING_KEYS = 50_000
 SAMPLED_KEYS = 20_000
+STAGES = ("fill", "crash", "replace", "split", "expire", "restore")
+STATE_FILE = "drill.json"
+
+Results = dict[str, dict[str, float]]
 
 
-class Sessions:
+class Sessions(msgspec.Struct):
     """The data set, and what it must be now."""
 
-    def __init__(self, keys: int) -> None:
-        self.keys = keys
-        self.changed: dict[int, bytes | None] = {}
-        self.expiry_ms = 0
-        """When the expiring keys end; 0 until that is chosen."""
-        self.has_expired = False
+    keys: int
+    changed: dict[int, bytes | None] = {}
+    expiry_ms: int = 0
+    """When the expiring keys end; 0 until that is chosen."""
+    has_expired: bool = False
 
     def is_right(self, number: int, reply: Any) -> bool:
         """Whether a GET has returned what it must."""
@@ -57,6 +64,15 @@ class Sessions:
     def count(self) -> int:
         expired = len(range(EXPIRING, self.keys, KINDS)) if self.has_expired else 0
         return self.keys - expired - [*self.changed.values()].count(None)
+
+
+class Progress(msgspec.Struct):
+    """The state of a run between two stages."""
+
+    sessions: Sessions
+    ports: dict[int, int]
+    nodes: list[int]
+    results: Results
 
 
 class Drill(ThreeNodes):
@@ -144,6 +160,16 @@ class Drill(ThreeNodes):
             if failures:
                 raise failures[0]
         seconds = time.monotonic() - began
+        self.check()
+        return {
+            "seconds": seconds,
+            "checked_requests": self.requests,
+            "spilled_keys": min(info(each, "memory", "key_cache_spilled_keys") for each in self.servers.values()),
+            "peak_rss_mb": self.peak_rss_bytes / MB,
+        }
+
+    def check(self) -> None:
+        """Check some values, the size and the digests, while nothing changes."""
         self.keys = self.sessions.count()
         self.check_reads([*self.sessions.changed, *self._random.choices(range(self.sessions.keys), k=SAMPLED_KEYS)])
         if (size := self.send([[b"DBSIZE"]])[0]) != self.keys:
@@ -151,12 +177,25 @@ class Drill(ThreeNodes):
         wait_for("the replicas to converge", self.has_converged)
         for server in self.servers.values():
             self.sample(server)
-        return {
-            "seconds": seconds,
-            "checked_requests": self.requests,
-            "spilled_keys": min(info(each, "memory", "key_cache_spilled_keys") for each in self.servers.values()),
-            "peak_rss_mb": self.peak_rss_bytes / MB,
-        }
+
+    def save(self, results: Results) -> None:
+        """Save what `resume` needs."""
+        progress = Progress(self.sessions, self.ports, [*self.servers], results)
+        (self.directory / STATE_FILE).write_bytes(msgspec.json.encode(progress))
+
+    def resume(self) -> Results:
+        """Start and check the nodes of a run that ended between two stages, and return its results."""
+        path = self.directory / STATE_FILE
+        if not path.exists():
+            sys.exit(f"{self.directory} is not empty, and no run has ended there between two stages")
+        progress = msgspec.json.decode(path.read_bytes(), type=Progress)
+        if progress.sessions.keys != self.keys:
+            sys.exit(f"the run in {self.directory} has {progress.sessions.keys} keys")
+        self.sessions, self.ports = progress.sessions, progress.ports
+        for node in progress.nodes:
+            self.start(node)
+        self.check()
+        return progress.results
 
 
 def main(argv: list[str]) -> int:
@@ -165,18 +204,25 @@ def main(argv: list[str]) -> int:
     )
     parser.add_argument("--millions", type=positive(float), default=20, help="number of keys (default %(default)s)")
     parser.add_argument("--capacity-mb", type=positive(int), default=1024, help="of each node (default %(default)s)")
+    parser.add_argument("--keep", type=Path, metavar="DIR", help="keep the data here, and continue an earlier run")
+    parser.add_argument("--until", choices=STAGES, default=STAGES[-1], help="the last stage (default %(default)s)")
     add_directory_option(parser)
     add_json_option(parser)
     options = parser.parse_args(argv)
     if options.millions < 0.1:
         parser.error("--millions must be at least 0.1")
-    results, max_rss_mb = {}, options.capacity_mb + RUNTIME_BYTES / MB
-    with temporary_directory(options.directory) as name:
+    max_rss_mb = options.capacity_mb + RUNTIME_BYTES / MB
+    with nullcontext(options.keep) if options.keep else temporary_directory(options.directory) as name:
+        Path(name).mkdir(parents=True, exist_ok=True)
         drill = Drill(Path(name), int(options.millions * 1e6), options.capacity_mb * MB)
         print(f"{drill.keys} keys, bound: {max_rss_mb:.0f} MB of RSS")
         with drill.stopping():
-            for stage in (drill.fill, drill.crash, drill.replace, drill.split, drill.expire, drill.restore):
-                found = results[stage.__name__] = drill.run_stage(stage)
-                print_stage(stage.__name__, found, is_ok=found["peak_rss_mb"] <= max_rss_mb)
+            results = drill.resume() if any(drill.directory.iterdir()) else {}
+            for stage in STAGES[: STAGES.index(options.until) + 1]:
+                if stage not in results:
+                    (drill.directory / STATE_FILE).unlink(missing_ok=True)
+                    results[stage] = drill.run_stage(getattr(drill, stage))
+                    drill.save(results)
+                print_stage(stage, results[stage], is_ok=results[stage]["peak_rss_mb"] <= max_rss_mb)
     write_json(options.json, results)
     return int(any(found["peak_rss_mb"] > max_rss_mb for found in results.values()))

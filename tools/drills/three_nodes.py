@@ -69,6 +69,7 @@ class ThreeNodes(ABC):
         self.ports = {node: free_port() for node in range(1, 6)}
         self.servers: dict[int, Server] = {}
         self.peak_rss_bytes = self.peak_resident_bytes = 0
+        self._shards: list[Any] = []
 
     def start(self, node: int, *options: str) -> None:
         server = self.servers[node] = Server(
@@ -169,7 +170,10 @@ class ThreeNodes(ABC):
     def has_converged(self) -> bool:
         """Whether all replicas are at one index and store each key once. Exits if their digests differ."""
         servers, keys = list(self.servers.values()), 0
-        for shard in range(1, len(ask(servers[0], "REDRAFT SHARDS")) + 1):
+        earlier, self._shards = self._shards, ask(servers[0], "REDRAFT SHARDS")
+        if self._shards != earlier:  # digests would slow down the work that is left, such as a migration's cleanup
+            return False
+        for shard in range(1, len(self._shards) + 1):
             with ThreadPoolExecutor(len(servers)) as pool:
                 replies = list(pool.map(ask, servers, itertools.repeat(f"REDRAFT DIGEST {shard}")))
             digests = [dict(zip(reply[::2], reply[1::2], strict=True)) for reply in replies]

@@ -23,6 +23,11 @@ ROWS_BYTES = 256 << 10
 type Then = Callable[[], Sequence[ColdKey]]
 
 
+def may_be_due(database: Database, now_ms: int) -> bool:
+    """Whether a spilled key may have expired, as far as is known without a read."""
+    return database.expiry_index.spilled_floor_ms <= now_ms
+
+
 def by_name(database: Database, start: bytes, end: bytes | None, then: Then = tuple) -> Sequence[ColdKey]:
     """The reads for the keys in [`start`, `end`)."""
     return _reads(database, Order.NAME, start if database.spilled else None, end, then)

@@ -111,21 +111,26 @@ class MergedOrders:
         self, first: int, end: int, *, is_deleting: bool = False
     ) -> Iterator[tuple[list[int], list[bytes]]]:
         """Like `Database.keys_between`. With `is_deleting`, remember where the first slot's spilled keys begin."""
+        page_end = end
+
+        def on_disk(start: bytes, count: int) -> Page:
+            nonlocal page_end
+            page = self._spilled_positions(start, end, count, is_deleting=is_deleting)
+            page_end = min(end, int.from_bytes(page.following[:POSITION_BYTES]) + 1) if page.following else end
+            return page
 
         def in_memory(start: bytes, count: int) -> Page:
+            """It ends with the page from disk, since few keys may be in memory and each bucket must be sorted."""
             entries: list[bytes] = []
             position = int.from_bytes(start[:POSITION_BYTES])
-            for positions, keys in Database.keys_between(self._database, position, end):
+            for positions, keys in Database.keys_between(self._database, position, page_end):
                 entries += filter(start.__le__, map(position_entry, positions, keys))
                 if len(entries) >= count:
                     return Page(entries, position_entry(positions[-1] + 1))
             return Page(entries, None)
 
-        def on_disk(start: bytes, count: int) -> Page:
-            return self._spilled_positions(start, end, count, is_deleting=is_deleting)
-
         held: list[bytes] = []
-        for batch in _merge((in_memory, on_disk), position_entry(first)):
+        for batch in _merge((on_disk, in_memory), position_entry(first)):
             entries = held + batch
             cut = bisect_left(entries, entries[-1][:POSITION_BYTES]) if entries else 0
             held = entries[cut:]  # the next batch may have more keys at this position

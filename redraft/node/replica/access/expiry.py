@@ -209,7 +209,7 @@ class ActiveExpiry:
         database = self._shard.keyspace.database(number)
         if (
             self._prefetcher.is_active
-            and database.expiry_index.spilled_floor_ms <= clock_ms + MAX_TIMER_MS
+            and listing_reads.may_be_due(database, clock_ms + MAX_TIMER_MS)
             and self._prefetcher.defers(listing_reads.by_deadline(database), partial(self._resume, number))
         ):
             self._prefetching.add(number)

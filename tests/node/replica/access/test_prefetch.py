@@ -253,13 +253,15 @@ def test_a_failed_prefetch_leaves_the_read_to_the_command() -> None:
 
 
 @pytest.mark.parametrize(
-    ("counters", "in_job", "expected_ns"),
+    ("counters", "may_await_gil", "expected_ns"),
     [((0, 0), False, 0), ((0, 1), False, 9_000_000), ((0, 1), True, 0), ((8, 1), True, 9_000_000)],
 )
-def test_waiting_for_a_cpu_or_the_gil_is_not_blamed_on_the_disk(counters, in_job: bool, expected_ns: int) -> None:
+def test_waiting_for_a_cpu_or_the_gil_is_not_blamed_on_the_disk(
+    counters, may_await_gil: bool, expected_ns: int
+) -> None:
     latency = read_latency.ReadLatency(mock.Mock(side_effect=[0, 9_000_000]))
     latency.thread_counters = mock.Mock(side_effect=[(0, 0), counters])
-    assert latency.disk_ns(latency.mark(), in_job=in_job) == expected_ns
+    assert latency.disk_ns(latency.mark(), may_await_gil=may_await_gil) == expected_ns
 
 
 def test_a_full_cache_takes_the_strings_of_a_batch_at_their_second_miss() -> None:
