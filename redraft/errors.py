@@ -12,6 +12,8 @@ Client protocol errors are in `resp.parser`, and Raft's errors in `raft.errors`.
 
 from __future__ import annotations
 
+from typing import Self
+
 EXIT_OK = 0
 EXIT_FAILURE = 1
 EXIT_USAGE = 2
@@ -43,6 +45,15 @@ class CommandError(RedraftError):
     def text(self) -> str:
         """The reply text without the leading `-` and the trailing CRLF."""
         return str(self.args[0])
+
+    def as_reply(self) -> Self:
+        """Prepare a caught error to be kept as a value, and return it.
+
+        Its traceback, and those of the errors that led to it, refer to the frames that keep it. A server never frees
+        such a cycle once it has survived a collection (`server.system.gc_control`), nor the values in those frames.
+        """
+        self.__traceback__ = self.__context__ = self.__cause__ = None
+        return self
 
 
 class UncatchableError(CommandError):

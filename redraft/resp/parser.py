@@ -238,7 +238,7 @@ class RequestParser:
         try:
             command = self._strict.next(self._authenticated)
         except ProtocolError as error:
-            self.error = error
+            self.error = ProtocolError(*error.args)  # without the traceback, which refers to this parser
             return []
         if command is None:
             self._check_pending()
@@ -355,7 +355,7 @@ class RequestParser:
                     self.waiting = True
                     return
         except ProtocolError as error:
-            self.error = error
+            self.error = ProtocolError(*error.args)  # without the traceback, which refers to this parser
             return
         self._check_pending()
 

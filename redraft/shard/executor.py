@@ -187,7 +187,7 @@ class Executor:
             try:
                 self._table.lookup_logged(argv)
             except CommandError as error:  # unlike an unknown command in the log, it must not stop the replica
-                return [error.with_traceback(None) if call is argv else None for call in argvs]
+                return [error.as_reply() if call is argv else None for call in argvs]
         runs = [LoggedRun(database, [*run]) for _, run in groupby(argvs, itemgetter(0))]
         self.interceptor = self.recorder
         self.on_slow = None
@@ -472,8 +472,7 @@ class Executor:
                         _charge(budget, recipient_at(recipients, len(replies)), command, size)
                 replies.append(reply)
             except CommandError as error:
-                error.__traceback__ = None  # avoid a reference cycle through its frames
-                replies.append(error)
+                replies.append(error.as_reply())
                 refusals.append(error.args[0])
             except Exception as error:  # noqa: BLE001 - see the module's docstring
                 replies.append(self.failed(command, argv, error))

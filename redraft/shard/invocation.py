@@ -45,7 +45,7 @@ def invoke(context: Context, command: Command, argv: list[bytes], handler: Handl
 def error_reply(command: Command, argv: list[bytes], error: Exception) -> CommandError:
     """Convert a handler's exception into an error reply. Machine-dependent errors are re-raised."""
     if isinstance(error, CommandError):
-        return error.with_traceback(None)  # avoid a reference cycle through its frames
+        return error.as_reply()
     if depends_on_machine(error):
         raise error
     log.error("the command %s with %d arguments failed", command.name, len(argv) - 1, exc_info=error)

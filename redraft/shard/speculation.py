@@ -433,7 +433,7 @@ class Speculator:
 
     def _refuse(self, batch: Batch, item: int, error: CommandError) -> list[Part]:
         self._apply_executor.errors.count(error.text)
-        replies = [error.with_traceback(None)]
+        replies = [error.as_reply()]
         batch.items[item] = batch.items[item]._replace(command=EffectReplay(lambda: replies, replies))
         return []
 
@@ -723,7 +723,7 @@ class Speculator:
                 self._meter.charge_growth(context, command, argv)
         except CommandError as refusal:
             self._meter.refund_effect(size)
-            return self._reading.tally.add_error(command, refusal.with_traceback(None))
+            return self._reading.tally.add_error(command, refusal.as_reply())
         if command.counts_lookups:
             context.tally = self._apply_executor.new_tally()
         reply = invoke(context, command, argv)
@@ -751,7 +751,7 @@ class Speculator:
         try:
             reply = command.links.follow(self.services.linked_calls(self), argv)
         except CommandError as error:
-            reply = error.with_traceback(None)
+            reply = error.as_reply()
         finally:
             self._reading.tally = tally
         is_logged = any(effect.command is command for effect in self._effects[first:])

@@ -47,7 +47,7 @@ class Trial:
         try:
             command = speculator.table.lookup_logged(argv)
         except CommandError as error:
-            return error, False
+            return error.as_reply(), False
         speculator.database = database
         if command.kind is Kind.DATA_READ:
             return speculator.read(command, argv), False

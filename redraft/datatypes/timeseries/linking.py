@@ -196,7 +196,7 @@ def write_each(calls: LinkedCalls, argv: list[bytes]) -> list[Any]:
         try:
             replies.append(write_samples(calls, [argv[0], *argv[start : start + 3]]))
         except CommandError as error:
-            replies.append(error.with_traceback(None))
+            replies.append(error.as_reply())
     return replies
 
 

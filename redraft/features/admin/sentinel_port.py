@@ -78,7 +78,7 @@ class _PortContext(SessionContext):
                 raise errors.wrong_arity(command.name)
             return command.handler(self, argv)
         except CommandError as error:
-            return error
+            return error.as_reply()
         except Exception as error:
             if depends_on_machine(error):
                 raise

@@ -145,4 +145,4 @@ def _begin(
             raise CommandError(_NOT_LEADER.format(shard=shard_ctx.shard.group))
         node.server.rdb_sender.begin(session, [shard_ctx.shard.group], parts, is_file=False)
     except CommandError as error:
-        node.registry.unblock(session, error)
+        node.registry.unblock(session, error.as_reply())

@@ -52,7 +52,7 @@ def _on_looked_up(node: Node, session: Session, apply: Callable[[], Any], exists
         try:
             session.reply(apply() if exists else CommandError(_NO_TARGET))
         except CommandError as error:
-            session.reply(error)
+            session.reply(error.as_reply())
 
 
 def _apply(node: Node, session: Session, status: bytes, mode: TrackingMode, *, in_transaction: bool) -> Any:

@@ -120,7 +120,7 @@ class UserEditor:
             try:
                 changes = request.edit(self._definitions.effective(self._config.users.records))
             except CommandError as error:
-                self._finish(error)
+                self._finish(error.as_reply())
             else:
                 self._commit(request, rules_of(changes))
         return not self._queue or self._queue[0] is not request

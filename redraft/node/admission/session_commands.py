@@ -67,7 +67,7 @@ class SessionCommands:
                 check_advertised(node.settings, session, command)
             reply = (handler or command.handler)(context, argv)  # type: ignore[misc]
         except CommandError as error:
-            reply = error
+            reply = error.as_reply()
         except Exception as error:
             if depends_on_machine(error):
                 raise

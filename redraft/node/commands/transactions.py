@@ -6,6 +6,7 @@ WATCH detects conflicts.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from redraft.commands import errors
@@ -13,7 +14,7 @@ from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.node.commands.sleep import sleep_first
 from redraft.node.node import SessionContext
-from redraft.node.sessions.session import NO_REPLY
+from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.resp.reply import OK
 
 _FLAGS = "noscript loading stale fast allow_busy"
@@ -37,19 +38,23 @@ def multi(context: SessionContext, argv: list[bytes]) -> Any:
     complexity="Depends on commands in the transaction", traits="not_queued executes_queue",
 )  # fmt: skip
 def exec_(context: SessionContext, argv: list[bytes]) -> Any:
-    node = context.node
     session = context.session
-
-    def wake() -> None:
-        if not session.closed and context.shard_ctx.access.gate.delays(session, argv):
-            node.registry.timers.at(node.clock.monotonic_ns() + node.settings.heartbeat_interval * 1_000_000, wake)
-            return
-        node.registry.unblock(session, NO_REPLY)
-        session.reply(context.shard_ctx.exec.execute(session, context.shard_ctx.leadership.permit()))
-
-    if not (session.multi_failed or session.watch.is_dirty) and sleep_first(node, session, wake):
+    if not (session.multi_failed or session.watch.is_dirty) and sleep_first(
+        context.node, session, partial(_exec_after_sleep, context, session, argv)
+    ):
         return NO_REPLY
     return context.shard_ctx.exec.execute(session, context.permit)
+
+
+def _exec_after_sleep(context: SessionContext, session: Session, argv: list[bytes]) -> None:
+    """Execute the transaction of `session`, which may no longer be that of the shared `context`."""
+    node = context.node
+    if not session.closed and context.shard_ctx.access.gate.delays(session, argv):
+        again_ns = node.clock.monotonic_ns() + node.settings.heartbeat_interval * 1_000_000
+        node.registry.timers.at(again_ns, partial(_exec_after_sleep, context, session, argv))
+        return
+    node.registry.unblock(session, NO_REPLY)
+    session.reply(context.shard_ctx.exec.execute(session, context.shard_ctx.leadership.permit()))
 
 
 @command(

@@ -134,7 +134,7 @@ class Resolver:
         except LevelPendingError:
             return LATER if session.segments else Resolved(Destination.LEVEL_UNKNOWN, command)
         except CommandError as error:
-            return Resolved(Destination.REFUSED, None, error.with_traceback(None))  # avoids a reference cycle
+            return Resolved(Destination.REFUSED, None, error.as_reply())
         if command.handler is None:  # a container named without a sub-command
             return Resolved(Destination.REFUSED, command, errors.wrong_arity(command.name))
         if command.is_coordinated and in_shard and not session.is_internal:

@@ -106,7 +106,7 @@ class BusyResponder:
         try:
             self._busy.kill(is_function=names_function(argv))
         except CommandError as error:
-            return error
+            return error.as_reply()
         return OK
 
     def _unwatches(self, argv: list[bytes]) -> bool:

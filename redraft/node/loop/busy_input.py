@@ -52,7 +52,7 @@ class BusyInput:
             if not self._is_allowed(session, command, argv):
                 raise CommandError(self._busy.refusal())
         except CommandError as error:
-            session.reply(self._first.dispatcher.refuse(session, argv, error))
+            session.reply(self._first.dispatcher.refuse(session, argv, error.as_reply()))
             return
         if UNWATCHES in command.traits:  # the call was not routed to the shard or the leader that has the watches
             self._registry.unwatching.emit(session)

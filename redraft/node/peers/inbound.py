@@ -97,7 +97,7 @@ class IncomingLink:
                 if self._error is None and frame != Frame(table_version=frame.table_version):
                     self._defer(frame)
         except FrameError as error:
-            self._error = error
+            self._error = FrameError(*error.args)  # without the traceback, which refers to this link
             self._is_corrupt = True
 
     def _defer(self, frame: Frame) -> None:

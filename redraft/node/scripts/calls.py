@@ -66,7 +66,7 @@ class Call:
             try:
                 self._select(argv[1])
             except CommandError as error:
-                reply = error.with_traceback(None)
+                reply = error.as_reply()
         else:
             reply = self._policy.answer(command, argv, is_counted=False)
         return self._policy.site.tally().add_call(command, reply)

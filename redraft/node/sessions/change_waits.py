@@ -70,7 +70,7 @@ class ChangeWaits:
                 start = max(first, queue.examined)
                 changes, unread = read(start)
             except CommandError as error:
-                self._end(queue, wait, error)
+                self._end(queue, wait, error.as_reply())
                 continue
             if not changes:
                 queue.examined = unread if unread > start else queue.examined

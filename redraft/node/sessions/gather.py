@@ -154,7 +154,7 @@ class _Gathering[P]:
         try:
             return self._merge(self._local + (self._remote or []))
         except CommandError as error:
-            return error.with_traceback(None)
+            return error.as_reply()
 
 
 class Gatherer:

@@ -183,6 +183,6 @@ class _StubServer:
             try:
                 self.invitation = read(argv)
             except CommandError as error:
-                return _Answer(error)
+                return _Answer(error.as_reply())
             return _Answer(OK, closes=True)
         return _Answer(CommandError(AWAITING_CLUSTER))

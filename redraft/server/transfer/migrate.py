@@ -104,7 +104,7 @@ class MigrateRunner:
             try:
                 reply = await self._migrate(migration)
             except CommandError as error:
-                reply = error
+                reply = error.as_reply()
             except StepError as error:
                 reply = CommandError(IO_ERROR.format(step=error.step))
         done(reply)

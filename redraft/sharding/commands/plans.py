@@ -30,7 +30,7 @@ def submit_plan[Change: (SplitShard, MoveSlots, CancelMove)](
         try:
             return plan()
         except CommandError as refusal:
-            return refusal
+            return refusal.as_reply()
 
     def once_caught_up() -> Any:
         if isinstance(answer := outcome(), list | int | CommandError):

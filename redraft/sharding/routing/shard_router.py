@@ -516,7 +516,7 @@ class ShardRouter:
                 divided = None if session.multi is not None else self._split(session, found.command, argv)
             except CommandError as error:
                 return shard_ctx.dispatcher.dispatch_resolved(
-                    session, Resolved(Destination.REFUSED, found.command, error), argv, None
+                    session, Resolved(Destination.REFUSED, found.command, error.as_reply()), argv, None
                 )
             if divided is not None:
                 if session.segments:

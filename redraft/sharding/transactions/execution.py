@@ -352,7 +352,7 @@ class Execution:
                 return self._execute_spanning(command, argv, database)
             return self.call(shards[0] if shards else min(self._grants), database, argv)
         except CommandError as error:
-            return error.with_traceback(None)
+            return error.as_reply()
 
     def _execute_linked(self, command: Command, links: Links, argv: list[bytes], database: int) -> Reply:
         """Execute a write that may have to follow links. If it can, it uses `follow` from the start. Its calls then
@@ -369,7 +369,7 @@ class Execution:
                 return self._execute_spanning(command, argv, database)
             return self.call(shards[0], database, argv, is_counted=False)
         except CommandError as error:
-            return error.with_traceback(None)
+            return error.as_reply()
 
     def _refuse_missing_database(self, error: CommandError, command: Command, argv: list[bytes], database: int) -> None:
         """Refuse the unit if a call has failed because its shard lacks a database that exists elsewhere."""
@@ -393,7 +393,7 @@ class Execution:
         try:
             reply = self._run_script(self, command, argv, database)
         except CommandError as error:
-            reply = error.with_traceback(None)
+            reply = error.as_reply()
         finally:
             self._is_in_script = was_in_script
         if self._is_fenced and is_read_only(reply):  # a retry would publish the unit's messages again

@@ -131,7 +131,7 @@ def _add_all(context: Context, key: bytes, bloom: BloomFilter, items: list[bytes
     except UncatchableError:
         raise
     except CommandError as error:
-        replies.append(error)
+        replies.append(error.as_reply())
     return replies
 
 

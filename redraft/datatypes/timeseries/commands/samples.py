@@ -268,7 +268,7 @@ def add_many(context: Context, argv: list[bytes]) -> Reply:
         except CommandError as error:
             if needs_links(error):
                 raise
-            replies.append(error.with_traceback(None))
+            replies.append(error.as_reply())
         if context.db.changes != changes:
             context.emit("d ts.add", argv[start])
     return replies

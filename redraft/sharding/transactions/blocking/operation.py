@@ -159,7 +159,7 @@ class TryOperation(Operation):
         try:
             reply = self._take(calls, wait)
         except CommandError as error:
-            reply = error.with_traceback(None)
+            reply = error.as_reply()
         if reply is NO_REPLY:
             if wait.early_reply is not NO_REPLY and len(group.waits) == 1:
                 return wait.early_reply  # it has timed out before its first try

@@ -155,7 +155,7 @@ class CrossShardContext:
         try:
             return command.handler(self, argv)
         except CommandError as error:
-            return error.with_traceback(None)
+            return error.as_reply()
 
     def record(self, argv: list[bytes], key: bytes | None = None) -> None:
         if argv[1] == b"FORGET":

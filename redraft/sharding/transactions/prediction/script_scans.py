@@ -61,7 +61,7 @@ class ScriptScans:
         try:
             call = parse_cluster_scan(argv)
         except CommandError as error:
-            return error.with_traceback(None)
+            return error.as_reply()
         reply = self._scan(self._calls.table.lookup(call.scan_argv), call.scan_argv, database, type_of)
         return reply if isinstance(reply, CommandError) else call.reply(*reply)
 
