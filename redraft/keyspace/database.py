@@ -31,7 +31,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence, Sized
 from functools import partial
 from itertools import chain, islice
 from operator import getitem
@@ -435,6 +435,10 @@ class Database:
     def sample(self, random: Random, count: int) -> list[bytes]:
         """Draw about `count` keys almost uniformly, with replacement; none if the database is empty."""
         return self.order.draw(random, count)
+
+    def skip_samples(self, random: Random, slots: Collection[int]) -> None:
+        """Note that the caller will discard the next sample's keys in these slots. That matters only for spilled keys,
+        whose samples follow each other in scan order."""
 
     def sample_volatile(self, random: Random, count: int) -> list[bytes]:
         """Like `sample`, among the keys that have a deadline."""

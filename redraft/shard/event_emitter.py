@@ -51,6 +51,7 @@ class EventEmitter:
     def leave(self) -> None:
         """Stop observing the keyspace."""
         self._keyspace.stop_observing(self)
+        self._handlers.clear()  # ends reference cycles
 
     def maybe_handler(self, command: Command) -> Handler | None:
         """A command's handler, wrapped so that it reports events; None where there are none to report."""

@@ -369,7 +369,7 @@ class Image:
         return read_items(), read_page
 
     def verify(self) -> Generator[tuple[bytes, bytes]]:
-        """Verify all checksums. Each step yields a record, a page, or one of several rows. Raises CorruptDataError."""
+        """Verify all checksums. Each step yields an entry, and may read a few more. Raises CorruptDataError."""
         yield from self.items()
         if self._exists:
             with self._pin(), self._read():

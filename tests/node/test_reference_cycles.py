@@ -1,11 +1,12 @@
-"""Requests leave no reference cycle through a frame or a session. A server never frees a cycle that has survived one
-collection (`server.system.gc_control`), and with it the values that it refers to."""
+"""Requests and migrations leave no reference cycle. A server never frees one that has survived a collection
+(`server.system.gc_control`), nor the values that it refers to."""
 
 from __future__ import annotations
 
 import gc
+from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from random import Random
 from types import FrameType
 
@@ -14,10 +15,17 @@ import pytest
 
 from oracle.drawing import draw
 from oracle.test_shards_against_redis import SEQUENCES
-from redraft.node.sessions.session import Session
-from redraft.resp.parser import RequestParser
+from redraft.node.peers.inbound import IncomingLink
+from redraft.node.transport.framing import FrameError, framed
 from support.cross_shard import A, B, run, sharded_fleet
+from support.fleet import Fleet, say
+from support.shards import OneShardWorld, know_each_other, run_with_jobs
 from support.world import World
+
+
+def is_ours(garbage: object) -> bool:
+    """Libraries leave a few cycles at their first use."""
+    return isinstance(garbage, FrameType) or str(getattr(garbage, "__module__", "")).startswith("redraft")
 
 
 @contextmanager
@@ -28,13 +36,12 @@ def leaves_no_cycle() -> Iterator[None]:
     try:
         yield
         gc.collect()
-        frames = [each.f_code.co_qualname for each in gc.garbage if isinstance(each, FrameType)]
-        clients = [type(each).__name__ for each in gc.garbage if isinstance(each, Session | RequestParser)]
+        garbage = Counter(getattr(each, "__qualname__", type(each).__name__) for each in gc.garbage if is_ours(each))
     finally:
         gc.set_debug(0)
         gc.garbage.clear()
         gc.unfreeze()
-    assert frames + clients == []
+    assert not garbage
 
 
 @pytest.mark.parametrize("in_transaction", [False, True])
@@ -70,3 +77,37 @@ def test_random_commands_on_several_shards(family: str) -> None:
             client.send(hiredis.pack_command(tuple(command)))
             fleet.settle()
         assert client.replies()
+
+
+@pytest.mark.parametrize("line", ["DEBUG POPULATE 5000", "DEBUG RELOAD"])
+def test_a_command_that_takes_several_rounds(line: str) -> None:
+    fleet = sharded_fleet("one node")
+    client = fleet[1].connect()
+    with leaves_no_cycle():
+        client.ask(line)
+        run_with_jobs(fleet, 300)
+        assert client.replies() == [b"OK"]
+
+
+@pytest.mark.slow
+def test_a_split_with_large_values() -> None:
+    fleet = Fleet(world=OneShardWorld)
+    fleet.elect()
+    know_each_other(fleet)
+    client = fleet[1].connect()
+    for number in range(6):
+        say(fleet, client, f"RPUSH l{number} {' '.join(['x' * 1000] * 400)}")
+    with leaves_no_cycle():
+        say(fleet, client, "REDRAFT SPLIT 1")
+        run_with_jobs(fleet, 6000)
+        assert 0 < fleet[1].node.shards[1].shard.keyspace.database(0).size < 6
+
+
+def test_a_link_with_a_corrupt_frame(world: World) -> None:
+    with leaves_no_cycle():
+        link = IncomingLink(world.node.network.inbound, world.node.network.liveness, 0, 2)
+        link.intercept(framed(b"\xc1"), lambda frame: frame)
+        with suppress(FrameError):
+            link.receive(b"")
+            pytest.fail("the frame was accepted")
+        del link

@@ -9,8 +9,10 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from redraft.storage import read_ahead
 from redraft.storage.image import Image
 from redraft.storage.image_records import FORMAT, META_KEY, ImageMeta
+from redraft.storage.sst.blocks import PROPERTIES, BlockFile
 
 ROWS = 60_000
 """In each of three flushes."""
@@ -86,3 +88,20 @@ def test_a_truncated_file_is_left_for_the_listing_to_report(tmp_path, size_bytes
         for path in image.path.glob("*.sst"):
             os.truncate(path, size_bytes)
         assert image.read_ahead(b"", META_KEY) == META_KEY
+
+
+def test_a_file_with_corrupt_properties_is_still_read_ahead(tmp_path):
+    with closing(Image(tmp_path / "image")) as image:
+        writer = image.writer()
+        writer.put_all([b"\0%09d" % number for number in range(ROWS)], [b""] * ROWS)
+        writer.finish(ImageMeta(FORMAT, 1, b""))
+        path = max(image.path.glob("*.sst"), key=lambda each: each.stat().st_size)
+        size_bytes = path.stat().st_size
+        with path.open("r+b") as file:
+            file.seek(BlockFile(path, size_bytes).named[PROPERTIES].offset + 100)
+            file.write(b"corrupt")
+        assert not BlockFile(path, size_bytes).properties
+        _, offsets = read_ahead._block_map(path, size_bytes)
+        assert offsets == sorted(offsets)
+        assert offsets[-1] == size_bytes
+        assert image.read_ahead(b"", META_KEY) < META_KEY

@@ -70,6 +70,7 @@ class Progress(msgspec.Struct):
     """The state of a run between two stages."""
 
     sessions: Sessions
+    capacity_bytes: int
     ports: dict[int, int]
     nodes: list[int]
     results: Results
@@ -83,7 +84,7 @@ class Drill(ThreeNodes):
         super().__init__(
             directory, keys, ("--memory-capacity", str(capacity_bytes), "--log-retain-bytes", str(retained_bytes))
         )
-        self.sessions = Sessions(keys)
+        self.sessions, self._capacity_bytes = Sessions(keys), capacity_bytes
         self.requests = 0
         self._random = Random(0)
 
@@ -180,7 +181,7 @@ class Drill(ThreeNodes):
 
     def save(self, results: Results) -> None:
         """Save what `resume` needs."""
-        progress = Progress(self.sessions, self.ports, [*self.servers], results)
+        progress = Progress(self.sessions, self._capacity_bytes, self.ports, [*self.servers], results)
         (self.directory / STATE_FILE).write_bytes(msgspec.json.encode(progress))
 
     def resume(self) -> Results:
@@ -189,8 +190,8 @@ class Drill(ThreeNodes):
         if not path.exists():
             sys.exit(f"{self.directory} is not empty, and no run has ended there between two stages")
         progress = msgspec.json.decode(path.read_bytes(), type=Progress)
-        if progress.sessions.keys != self.keys:
-            sys.exit(f"the run in {self.directory} has {progress.sessions.keys} keys")
+        if (progress.sessions.keys, progress.capacity_bytes) != (self.keys, self._capacity_bytes):
+            sys.exit(f"that run has {progress.sessions.keys} keys and a capacity of {progress.capacity_bytes // MB} MB")
         self.sessions, self.ports = progress.sessions, progress.ports
         for node in progress.nodes:
             self.start(node)
@@ -211,6 +212,8 @@ def main(argv: list[str]) -> int:
     options = parser.parse_args(argv)
     if options.millions < 0.1:
         parser.error("--millions must be at least 0.1")
+    if options.keep and options.directory:
+        parser.error("--keep and --directory exclude each other")
     max_rss_mb = options.capacity_mb + RUNTIME_BYTES / MB
     with nullcontext(options.keep) if options.keep else temporary_directory(options.directory) as name:
         Path(name).mkdir(parents=True, exist_ok=True)

@@ -224,21 +224,21 @@ def _reload(context: SessionContext) -> Any:
 
 @async_node_operation("debug-reload", NoneType, FAILURE, DISK_WORK)
 def _reload_replicas(node: Node, request: None, respond: Callable[[str | None], None]) -> None:
-    pending = list(filter(_has_replica, node.shards))
+    _flush_next(list(filter(_has_replica, node.shards)), respond)
 
-    def flush_next() -> None:
-        if not pending:
-            respond(None)
-            return
-        pending[-1].activate()
-        pending[-1].flusher.request(on_flushed, respond)
 
-    def on_flushed() -> None:
-        if not _has_replica(pending[-1]) or pending[-1].lifecycle.reload_keyspace():
-            pending.pop()
-        flush_next()
+def _flush_next(pending: list[ShardContext], respond: Callable[[str | None], None]) -> None:
+    if not pending:
+        respond(None)
+        return
+    pending[-1].activate()
+    pending[-1].flusher.request(partial(_reload_flushed, pending, respond), respond)
 
-    flush_next()
+
+def _reload_flushed(pending: list[ShardContext], respond: Callable[[str | None], None]) -> None:
+    if not _has_replica(pending[-1]) or pending[-1].lifecycle.reload_keyspace():
+        pending.pop()
+    _flush_next(pending, respond)
 
 
 @_sub("DEBUG SET-ACTIVE-EXPIRE", 3, summary="Enable (1) or disable (0) active expiry")

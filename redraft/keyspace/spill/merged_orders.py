@@ -6,7 +6,7 @@ Both sides are read a page at a time, and from a position. So a key may return t
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import islice, starmap, takewhile
 from random import Random
 
@@ -120,7 +120,7 @@ class MergedOrders:
             return page
 
         def in_memory(start: bytes, count: int) -> Page:
-            """It ends with the page from disk, since few keys may be in memory and each bucket must be sorted."""
+            """List the keys in memory up to the end of the page from disk, since each bucket must be sorted."""
             entries: list[bytes] = []
             position = int.from_bytes(start[:POSITION_BYTES])
             for positions, keys in Database.keys_between(self._database, position, page_end):
@@ -152,6 +152,13 @@ class MergedOrders:
         start = self.sampled_to or position_entry(self.random_position(random))
         keys, self.sampled_to = self.sample_from(start, count)
         return keys
+
+    def skip_samples(self, random: Random, slots: Collection[int]) -> None:
+        """Begin the next sample outside these slots, if any other has keys."""
+        self.sampled_to = self.sampled_to or position_entry(self.random_position(random))
+        first = int.from_bytes(self.sampled_to[:POSITION_BYTES]) >> CRC_BITS
+        if first in slots and (others := self._database.count_by_slot().keys() - slots):
+            self.sampled_to = position_entry(min(others, key=lambda slot: (slot - first) % SLOT_COUNT) << CRC_BITS)
 
     def sample_from(self, start: bytes, count: int) -> tuple[list[bytes], bytes]:
         """The sample that begins at a position entry, and the entry at which the next one begins."""

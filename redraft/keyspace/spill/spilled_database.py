@@ -9,7 +9,7 @@ methods that only predict or prepare never raise ColdReadError.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain, islice
 from random import Random
@@ -241,6 +241,10 @@ class SpilledDatabase(Database):
         return self.order.draw(random, count - on_disk) + (
             self.spill.orders.sample_spilled(random, on_disk) if on_disk else []
         )
+
+    def skip_samples(self, random: Random, slots: Collection[int]) -> None:
+        if self.spilled:
+            self.spill.orders.skip_samples(random, slots)
 
     def _neighbors(self, random: Random, count: int) -> list[bytes]:
         """Up to `count` keys from a random position on. Positions are hashes, so these are a fair sample."""

@@ -62,7 +62,7 @@ class IncomingLink:
         """Encoded frames that arrived during a script."""
         self._deferred_bytes = 0
         self._is_corrupt = False
-        self._error: FrameError | None = None
+        self._error: str | None = None
         """Why the link must be cut once the script has ended."""
         self._is_drained = False
 
@@ -97,7 +97,7 @@ class IncomingLink:
                 if self._error is None and frame != Frame(table_version=frame.table_version):
                     self._defer(frame)
         except FrameError as error:
-            self._error = FrameError(*error.args)  # without the traceback, which refers to this link
+            self._error = str(error)
             self._is_corrupt = True
 
     def _defer(self, frame: Frame) -> None:
@@ -105,7 +105,7 @@ class IncomingLink:
         self._deferred_bytes += len(self._deferred[-1]) + DEFERRED_OVERHEAD_BYTES
         if self._deferred_bytes > MAX_DEFERRED_BYTES:
             self._deferred.clear()
-            self._error = FrameError("too much data arrived while a script was running")
+            self._error = "too much data arrived while a script was running"
 
     def _receive_deferred(self, data: bytes) -> None:
         """Process the deferred frames, and then `data`. Any of them may start a script that defers further ones."""
@@ -114,7 +114,7 @@ class IncomingLink:
         while self._deferred and self._error is None:
             self._inbound.frame_received.emit(self.peer, decode_frame(self._deferred.popleft()))
         if self._error is not None:
-            raise self._error
+            raise FrameError(self._error)
 
     def close(self) -> None:
         """Handle the end of the connection, which also closes the peer's proxy sessions."""

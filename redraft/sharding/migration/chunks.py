@@ -7,7 +7,7 @@ portions, the rest is skipped and the migration task (`task`) resends it, unless
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from itertools import islice
 from typing import Any
 
@@ -188,28 +188,35 @@ def _portions(
     All portions must come from one object, since a reloaded value can have its members at other positions. So if the
     value is unloaded midway, the transfer starts again from a private copy.
     """
-    key = named[1]
-
-    def split(value: AnyValue, *, is_shared: bool) -> Iterator[tuple[Portion, Bulk]]:
-        length = len(value)
-        for portion, found in bulk.portions(*named, value, database.deadline(key), CHUNK_KEYS, CHUNK_BYTES):
-            yield portion, found
-            if portion.end >= length or key not in database or named in changed:
-                return
-            if is_shared and (current := database.stored(key)) is not value:
-                is_paged = issubclass(type(current), Paged)
-                yield from _portions(database, named, changed, paged) if is_paged else split_copy()
-                return
-
-    def split_copy() -> Iterator[tuple[Portion, Bulk]]:
-        copy = codec.decode(database.record(key))[0]
-        yield from split(copy, is_shared=False)
-        database.lazy_free.retire(copy, objects=0)
-
-    stored: Any = database.stored(key)
+    stored: Any = database.stored(named[1])
     if isinstance(stored, (Cold, Packed)):
-        yield from split_copy()
+        yield from _portions_of_copy(database, named, changed)
     elif isinstance(stored, Paged):
         yield from paged.portions(database, named, stored, CHUNK_KEYS, CHUNK_BYTES)
-    elif stored is not None:
-        yield from split(stored, is_shared=True)
+    elif stored is not None and (yield from _split(database, named, changed, stored, is_shared=True)):
+        is_paged = issubclass(type(database.stored(named[1])), Paged)
+        yield from (
+            _portions(database, named, changed, paged) if is_paged else _portions_of_copy(database, named, changed)
+        )
+
+
+def _portions_of_copy(
+    database: Database, named: NamedKey, changed: Collection[NamedKey]
+) -> Iterator[tuple[Portion, Bulk]]:
+    copy = codec.decode(database.record(named[1]))[0]
+    yield from _split(database, named, changed, copy, is_shared=False)
+    database.lazy_free.retire(copy, objects=0)
+
+
+def _split(
+    database: Database, named: NamedKey, changed: Collection[NamedKey], value: AnyValue, *, is_shared: bool
+) -> Generator[tuple[Portion, Bulk], None, bool]:
+    """Yield the portions of one object. Returns whether it stopped because the database has replaced a shared one."""
+    key, length = named[1], len(value)
+    for portion, found in bulk.portions(*named, value, database.deadline(key), CHUNK_KEYS, CHUNK_BYTES):
+        yield portion, found
+        if portion.end >= length or key not in database or named in changed:
+            break
+        if is_shared and database.stored(key) is not value:
+            return True
+    return False

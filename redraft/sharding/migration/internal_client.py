@@ -86,6 +86,7 @@ class InternalClient:
     def close(self) -> None:
         """Close the internal session."""
         self._registry.close(self._session)
+        self._session.parent = None  # ends a reference cycle
 
 
 OnReply = Callable[[bytes], None]

@@ -57,6 +57,7 @@ from redraft.keyspace.usage import KeyspaceUsage
 from redraft.levels import TRANSACTIONS, USAGE_HISTORY
 from redraft.node.base.coroutines import Future, sleep
 from redraft.node.base.slot_map import shard_index_of
+from redraft.node.base.state import NodeState
 from redraft.node.replica.locks.table import Turn
 from redraft.node.resources import NodeResources
 from redraft.node.shard_context import ShardContext
@@ -190,7 +191,7 @@ class MigrationTask:
         self._changed: dict[tuple[bytes, bytes], None] = {}
         """Ordered set of (database, key) pairs changed since they were copied."""
         progress.changed = self._changed
-        self._usage = UsageTransfer(self._keyspace, self._slots, self._uses_to_send)
+        self._usage = UsageTransfer(self._keyspace, self._slots, partial(_uses_to_send, node, self._shard_ctx))
         self._paged = PagedCopies(self._keyspace.cold_store.pages, self._changed)
         self._indexing = IndexPacing(node, self._shard_ctx, move.to, logs)
         self._copy: InitialCopy | None = None
@@ -564,14 +565,6 @@ class MigrationTask:
         count = 0 if found.database.endswith(CONTINUATION_SUFFIX) else len(keys)
         await self._logs.send(self._chunk_command(b"BULK", count, len(data), origin, data), handle_reply)
 
-    def _uses_to_send(self) -> KeyspaceUsage | None:
-        is_needed = self._node.settings.maxmemory_policy.endswith(("-lru", "-lfu"))
-        return (
-            self._shard_ctx.shard.executor.accesses.uses
-            if is_needed and self._node.config.metadata.level >= USAGE_HISTORY
-            else None
-        )
-
     async def _send_usage(self, histories: Iterable[bytes]) -> None:
         """Send usage history without waiting for the answers. Losing it does not fail the move."""
         for history in histories:
@@ -676,3 +669,8 @@ def is_sealed(shard_ctx: ShardContext, number: int) -> bool:
     """Whether the source's log has sealed a migration's slots."""
     ownership = shard_ctx.shard.keyspace.ownership
     return ownership is not None and number in ownership.leaving
+
+
+def _uses_to_send(node: NodeState[ShardContext], source: ShardContext) -> KeyspaceUsage | None:
+    is_needed = node.settings.maxmemory_policy.endswith(("-lru", "-lfu"))
+    return source.shard.executor.accesses.uses if is_needed and node.config.metadata.level >= USAGE_HISTORY else None

@@ -5,11 +5,15 @@ from unittest import mock
 import pytest
 
 from redraft.errors import CorruptDataError
+from redraft.ids import SLOT_COUNT
 from redraft.keyspace.keyspace import KeyIndexState
-from redraft.keyspace.spill.rows import ROWS_PREFIX
+from redraft.keyspace.scan_index import CRC_BITS
+from redraft.keyspace.spill.rows import ROWS_PREFIX, position_entry
 from redraft.levels import KEY_INDEX
 from redraft.node.loop import key_spill
+from redraft.node.replica.memory.eviction_candidates import EvictionCandidates
 from redraft.sharding.migration import task
+from redraft.slots import key_slot
 from support.fleet import say
 from support.shards import run_with_jobs
 from support.spilling import (
@@ -68,18 +72,18 @@ def test_the_keys_in_use_stay_in_memory_while_new_ones_pass_through():
     client = world.connect()
     fill(client)
     limit_keys(world.node, 600_000)
+    cache, misses = world.node.memory.value_cache, []
     for batch in range(60):
-        if batch == 40:  # uses are tracked only since the first keys have spilled
-            world.node.memory.value_cache.misses = 0
         client("MGET", *hot)
+        misses.append(cache.misses)
         fill(client, 100, f"new{batch}:")
-        world.node.flush()
         pass_time(world, 100)
-    database, totals = keyspace_of(world).databases[0], world.node.memory.value_cache.keys
+    database, totals = keyspace_of(world).databases[0], cache.keys
     assert database.spilled > 4000
     assert totals.resident_bytes <= totals.limit_bytes
     assert all(database.resident(key.encode()) == b"v" + key[1:].encode() for key in hot)
-    assert world.node.memory.value_cache.misses == 0
+    assert misses[-1] <= 2 * len(hot), "uses are not tracked before the cache is full, and a second miss keeps a value"
+    assert misses[-1] == misses[-10]
     assert sum(database.resident(b"k%d" % number) is not None for number in range(KEYS)) < 2 * len(hot)
 
 
@@ -365,3 +369,20 @@ def test_writes_wait_while_the_changed_keys_are_too_many_for_the_next_flush():
     assert world.connect()("GET new0:0") == b"v"
     world.finish()
     assert client.replies() == [b"OK"] * 100
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-random"])
+def test_eviction_skips_the_spilled_keys_of_migrating_slots(monkeypatch, policy):
+    world, keys, migrating = World(maxmemory_policy=policy), 3000, frozenset(range(1000, SLOT_COUNT))
+    client = world.connect()
+    fill(client, keys)
+    spill_all(world)
+    database = keyspace_of(world).databases[0]
+    database.spill.orders.sampled_to = position_entry(min(migrating) << CRC_BITS)
+    monkeypatch.setattr(EvictionCandidates, "duplicate_slots", lambda _: migrating)
+    client.ask(f"CONFIG SET maxmemory {keyspace_of(world).memory_bytes() * 99 // 100}")
+    pass_time(world, 200)
+    assert keyspace_of(world).memory_bytes() <= world.node.settings.maxmemory
+    evicted = [key for key in (b"k%d" % number for number in range(keys)) if key not in database]
+    assert evicted
+    assert migrating.isdisjoint(map(key_slot, evicted))

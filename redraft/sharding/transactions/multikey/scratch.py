@@ -79,7 +79,7 @@ class ScratchContext(Context):
             emitter.leave()
 
     def close(self) -> None:
-        """Drop the values now, since they may hold pages and a keyspace is freed only by the garbage collector."""
+        """Drop the values now, since they may hold pages."""
         for database in self.keyspace.databases.values():
             database.drop_values()
 

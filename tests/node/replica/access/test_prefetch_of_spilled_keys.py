@@ -8,7 +8,7 @@ from redraft.keyspace.cold.read_ahead import CACHED_NS
 from redraft.node.replica.access import prefetcher
 from redraft.node.replica.memory.eviction_candidates import EVICTIONS_PER_SAMPLE
 from support import key_index
-from support.fleet import say
+from support.fleet import RAFT_TICK_MS, say
 from support.shards import run_with_jobs
 from support.spilling import (
     FAR_MS,
@@ -228,3 +228,35 @@ def test_a_scan_fails_instead_of_reading_a_disk_that_hangs(world, disk):
     world.settle()
     assert [isinstance(reply, Exception) for reply in client.replies()] == [True]
     assert disk.waits == []
+
+
+def test_expiry_waits_for_a_disk_that_hangs_and_continues_afterwards(world, disk):
+    reply_after_jobs(world, world.connect(), "CONFIG SET node-stall-timeout 1000")
+    world.clock.ns = (FAR_MS - START_MS - 2000) * 1_000_000
+    for _ in range(5000 // RAFT_TICK_MS):  # no job ends
+        world.node.raft_tick()
+        world.advance(RAFT_TICK_MS)
+    assert world.node.memory.prefetcher.is_disk_hung
+    assert keyspace_of(world).databases[0].size == KEYS
+    pass_time(world, 4000)
+    assert keyspace_of(world).databases[0].size == 0
+    assert disk.waits == []
+
+
+@pytest.mark.slow
+def test_eviction_with_large_samples_reads_ahead_more_often(monkeypatch):
+    world, keys = World(maxmemory_policy="allkeys-lru", maxmemory_samples=64), 6000
+    client = world.connect()
+    fill(client, keys)
+    spill_all(world)
+    disk = SlowDisk(world, monkeypatch)
+    monkeypatch.setattr(key_index, "READ_AHEAD_ROWS", keys)
+    memory_bytes = keyspace_of(world).memory_bytes()
+    for thousandths in range(999, 970, -1):
+        reply_after_jobs(world, client, f"CONFIG SET maxmemory {memory_bytes * thousandths // 1000}")
+        pass_time(world, 100)
+        if thousandths == 999:
+            disk.waits.clear()
+    evicted = keys - keyspace_of(world).databases[0].size
+    assert evicted > 200
+    assert len(disk.waits) < evicted // 2
