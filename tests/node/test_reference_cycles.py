@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import gc
+import socket
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -17,7 +18,8 @@ from oracle.drawing import draw
 from oracle.test_shards_against_redis import SEQUENCES
 from redraft.node.peers.inbound import IncomingLink
 from redraft.node.transport.framing import FrameError, framed
-from support.cross_shard import A, B, run, sharded_fleet
+from redraft.server.net.stream import connect
+from support.cross_shard import A, B, prepared, run, sharded_fleet, start
 from support.fleet import Fleet, say
 from support.shards import OneShardWorld, know_each_other, run_with_jobs
 from support.world import World
@@ -111,3 +113,39 @@ def test_a_link_with_a_corrupt_frame(world: World) -> None:
             link.receive(b"")
             pytest.fail("the frame was accepted")
         del link
+
+
+@pytest.mark.parametrize("line", [f"BLPOP {B} 0", f"INCR {B}"])
+def test_a_client_that_leaves_before_its_forwarded_write_is_answered(line: str) -> None:
+    fleet = sharded_fleet()
+    with leaves_no_cycle():
+        for _ in range(3):
+            fleet[2].hold = fleet[3].hold = line.startswith("INCR")
+            client = start(fleet, line)
+            fleet.settle()
+            assert client.replies() == []
+            for proxy in [*fleet[2].node.shards[1].proxies.sessions]:
+                fleet[2].node.shards[1].proxies.close(*proxy)
+            client.hang_up()
+            fleet[2].release()
+            fleet[3].release()
+            fleet.pass_time(500)
+        del client
+
+
+def test_a_command_that_waits_for_a_lock() -> None:
+    fleet = sharded_fleet()
+    with leaves_no_cycle():
+        with prepared(fleet, f"MSET {A} 1 {B} 1"):
+            client = start(fleet, f"INCR {A}")
+            fleet.settle()
+            assert client.replies() == []
+        assert client.replies() == [2]
+
+
+async def test_a_refused_connection() -> None:
+    with socket.socket() as unused, leaves_no_cycle():
+        unused.bind(("127.0.0.1", 0))
+        with suppress(ConnectionRefusedError):
+            await connect(f"127.0.0.1:{unused.getsockname()[1]}")
+            pytest.fail("the connection was accepted")

@@ -110,6 +110,22 @@ class RequestHandler:
         self._fenced: dict[int, int] = {}
         """By `Request.sender`, the highest number that an inquiry has named in this term."""
         self._plan_replies = partial(plan_replies, node.table)
+        self._abandoned: list[Session] = []
+        """The closed proxies that still have a recording."""
+        self._schedule_release = node.scheduler.deferrable_tick.task(self._release_abandoned, lambda: self._abandoned)
+        state.proxies.abandoned.subscribe(self._on_abandoned)
+
+    def _on_abandoned(self, proxy: Session) -> None:
+        self._abandoned.append(proxy)
+        self._schedule_release()
+
+    def _release_abandoned(self) -> None:
+        """Drop the recordings that no batch needs any more. Each is in a reference cycle with its last batch."""
+        needed = {proxy for batch in self._shard.unapplied() for proxy in recorded_calls(batch)}
+        for proxy in self._abandoned:
+            if proxy not in needed:
+                proxy.forwarding.recording = None
+        self._abandoned = [proxy for proxy in self._abandoned if proxy in needed]
 
     def on_request(self, sender: NodeId, request: Request) -> None:
         """Handle a forwarded request. Raises FrameError."""

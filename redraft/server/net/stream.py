@@ -73,7 +73,10 @@ async def connect(address: str, context: ssl.SSLContext | None = None) -> Stream
         raise socket.gaierror(socket.EAI_NONAME, str(error)) from error
     except OSError as error:
         tried = error.__cause__
-        if isinstance(tried, ExceptionGroup) and isinstance(last := tried.exceptions[-1], OSError) and last.errno:
+        attempts = tried.exceptions if isinstance(tried, ExceptionGroup) else ()
+        for attempt in attempts:
+            attempt.__traceback__ = None  # it is in a reference cycle with trio's frames
+        if attempts and isinstance(last := attempts[-1], OSError) and last.errno:
             raise OSError(last.errno, os.strerror(last.errno)) from None  # trio's message omits the cause
         raise
     is_local = opened.socket.getsockname()[0] == opened.socket.getpeername()[0]

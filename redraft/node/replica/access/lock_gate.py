@@ -152,7 +152,7 @@ class LockGate:
                 is_queued
                 and (reaches(observed, fed) or locks.is_deferred(keys) or (not has_waited and locks.is_wanted(keys)))
             ):
-                return position, Turn(keys, lambda: None, observed, may_fail=True, feeds_waiter=pushed.uses(awaited))
+                return position, Turn(keys, _ignore, observed, may_fail=True, feeds_waiter=pushed.uses(awaited))
             fed_by_session = fed_by_session | (keys.writes & awaited)
             fed = fed | fed_by_session
         return len(steps), None
@@ -276,6 +276,7 @@ class LockGate:
             del self._members[turn]
             self._stop_sharing(turn)
             self._locks.remove(turn)
+            turn.on_ready = _ignore  # ends a reference cycle
 
     def _stop_sharing(self, turn: Turn) -> None:
         name = _name(turn)
@@ -289,8 +290,13 @@ class LockGate:
             if not self._locks.is_queued(turn):
                 for session in self._members.pop(turn):
                     del self._turns[session]
+                turn.on_ready = _ignore
             elif turn.ready_ticks and any(session.id in self.awaiting_permit for session in members):
                 turn.ready_ticks = 0
+
+
+def _ignore() -> None:
+    """The `on_ready` of a turn that is not queued."""
 
 
 def _name(turn: Turn) -> Hashable:

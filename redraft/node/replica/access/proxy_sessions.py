@@ -8,6 +8,7 @@ from redraft.error_codes import TOO_LARGE_TO_FORWARD
 from redraft.errors import CommandError
 from redraft.ids import GroupId, NodeId
 from redraft.levels import EXACTLY_ONCE
+from redraft.node.base.events import Event
 from redraft.node.base.state import ShardState
 from redraft.node.connections import NodeConnections
 from redraft.node.peers.inbound import MAX_FRAME_BYTES
@@ -52,6 +53,8 @@ class ProxySessions:
         self.unanswered: dict[Session, tuple[NodeId, Request]] = {}
         """Proxy sessions with an outstanding request."""
         self._spanning: dict[Session, dict[bytes, list[int]]] = {}
+        self.abandoned: Event[[Session]] = Event()
+        """A proxy was closed before it answered a recorded request."""
 
     def report_spanning(self, session: Session, scripts: dict[bytes, list[int]]) -> None:
         """If a session is a proxy, name these scripts in its response (`Answer.spanning_scripts`)."""
@@ -106,6 +109,8 @@ class ProxySessions:
             self.unanswered.pop(proxy, None)
             self._spanning.pop(proxy, None)
             self._registry.close(proxy)
+            if proxy.forwarding.recording is not None:
+                self.abandoned.emit(proxy)
 
     def _send_answer(self, proxy: Session) -> None:
         """Send a proxy session's replies if its request is complete."""
