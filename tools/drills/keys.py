@@ -32,6 +32,7 @@ from benchmarks.keys import name_of, value_of
 
 from drills.three_nodes import MB, ThreeNodes, execute, info, print_stage, wait_for
 from redraft.server.system.capacity import RUNTIME_BYTES
+from redraft.slots import key_slot
 
 PIPELINE = 2000
 TRAFFIC_PIPELINE, TRAFFIC_PAUSE_SECONDS = 20, 0.05
@@ -40,6 +41,8 @@ EXPIRING, CHANGING = 0, 1
 """The remainders of the key numbers that expire together, and of those that the traffic changes."""
 CHANGING_KEYS = 50_000
 SAMPLED_KEYS = 20_000
+TIMED_DIVISOR = 8
+"""This fraction of the expiring keys is written first, to learn how far away their shared deadline must be."""
 STAGES = ("fill", "crash", "replace", "split", "expire", "restore")
 STATE_FILE = "drill.json"
 
@@ -129,9 +132,12 @@ class Drill(ThreeNodes):
     def expire(self) -> None:
         sessions = self.sessions
         before = [info(server, "stats", "expired_keys") for server in self.servers.values()]
-        expiring, began = range(EXPIRING, sessions.keys, KINDS), time.monotonic()
-        self.write([[b"EXPIRE", name_of(number), b"86400"] for number in expiring[:PIPELINE]])
-        estimated_seconds = (time.monotonic() - began) * len(expiring) / PIPELINE
+        # In slot order, since a pipeline for several shards is several times slower.
+        expiring = sorted(range(EXPIRING, sessions.keys, KINDS), key=lambda number: key_slot(name_of(number)))
+        timed, began = expiring[: len(expiring) // TIMED_DIVISOR], time.monotonic()
+        for numbers in batched(timed, PIPELINE, strict=False):
+            self.write([[b"EXPIRE", name_of(each), b"86400"] for each in numbers])
+        estimated_seconds = (time.monotonic() - began) * TIMED_DIVISOR
         sessions.expiry_ms = int(1000 * (time.time() + 10 + 2 * estimated_seconds))
         for numbers in batched(expiring, PIPELINE, strict=False):
             self.write([[b"PEXPIREAT", name_of(each), b"%d" % sessions.expiry_ms] for each in numbers])
@@ -139,7 +145,7 @@ class Drill(ThreeNodes):
             sys.exit("the deadline has passed before all keys had it")
         time.sleep(seconds + 0.1)
         sessions.has_expired = True
-        expected = [count + len(range(EXPIRING, sessions.keys, KINDS)) for count in before]
+        expected = [count + len(expiring) for count in before]
         wait_for(
             "the expiry", lambda: [info(each, "stats", "expired_keys") for each in self.servers.values()] == expected
         )
