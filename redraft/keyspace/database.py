@@ -436,9 +436,13 @@ class Database:
         """Draw about `count` keys almost uniformly, with replacement; none if the database is empty."""
         return self.order.draw(random, count)
 
-    def skip_samples(self, random: Random, slots: Collection[int]) -> None:
-        """Note that the caller will discard the next sample's keys in these slots. That matters only for spilled keys,
-        whose samples follow each other in scan order."""
+    def skip_samples(self, random: Random, slots: Collection[int]) -> bool:
+        """Let the next sample's spilled keys begin outside these slots, and return whether that skips any.
+
+        Samples of spilled keys follow each other in scan order, so many in a row could lie in these slots. Keys in
+        memory are still drawn from all slots, so a caller that discards these gets a larger share of spilled keys.
+        """
+        return False
 
     def sample_volatile(self, random: Random, count: int) -> list[bytes]:
         """Like `sample`, among the keys that have a deadline."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Iterator
-from itertools import islice, starmap, takewhile
+from itertools import chain, filterfalse, islice, starmap, takewhile
 from random import Random
 
 from redraft.ids import SLOT_COUNT
@@ -153,12 +153,17 @@ class MergedOrders:
         keys, self.sampled_to = self.sample_from(start, count)
         return keys
 
-    def skip_samples(self, random: Random, slots: Collection[int]) -> None:
-        """Begin the next sample outside these slots, if any other has keys."""
+    def skip_samples(self, random: Random, slots: Collection[int]) -> bool:
+        """Begin the next sample outside these slots, if any other has keys. Returns whether that skips any."""
         self.sampled_to = self.sampled_to or position_entry(self.random_position(random))
         first = int.from_bytes(self.sampled_to[:POSITION_BYTES]) >> CRC_BITS
-        if first in slots and (others := self._database.count_by_slot().keys() - slots):
-            self.sampled_to = position_entry(min(others, key=lambda slot: (slot - first) % SLOT_COUNT) << CRC_BITS)
+        if first not in slots:
+            return False
+        others = filterfalse(slots.__contains__, chain(range(first, SLOT_COUNT), range(first)))
+        slot = next(filter(self._database.count_by_slot().__contains__, others), None)
+        if slot is not None:
+            self.sampled_to = position_entry(slot << CRC_BITS)
+        return slot is not None
 
     def sample_from(self, start: bytes, count: int) -> tuple[list[bytes], bytes]:
         """The sample that begins at a position entry, and the entry at which the next one begins."""

@@ -242,9 +242,8 @@ class SpilledDatabase(Database):
             self.spill.orders.sample_spilled(random, on_disk) if on_disk else []
         )
 
-    def skip_samples(self, random: Random, slots: Collection[int]) -> None:
-        if self.spilled:
-            self.spill.orders.skip_samples(random, slots)
+    def skip_samples(self, random: Random, slots: Collection[int]) -> bool:
+        return bool(self.spilled) and self.spill.orders.skip_samples(random, slots)
 
     def _neighbors(self, random: Random, count: int) -> list[bytes]:
         """Up to `count` keys from a random position on. Positions are hashes, so these are a fair sample."""

@@ -275,6 +275,25 @@ def test_a_long_outage_leaves_the_outcome_unknown():
 
 
 @pytest.mark.slow
+def test_a_write_that_is_proposed_long_after_its_proxy_has_closed_is_recorded():
+    fleet = sharded_fleet()
+    leader = fleet[2].node.shards[1]
+    fleet[2].hold = fleet[3].hold = True
+    for _ in range(2):  # the second waits for the entry of the first
+        start(fleet, f"INCR {B}")
+        fleet.settle()
+    requests = [proxy.forwarding.recording.request for proxy in leader.proxies.unanswered]
+    for proxy in [*leader.proxies.sessions]:
+        leader.proxies.close(*proxy)
+    fleet[2].node.raft_tick()
+    assert leader.shard.batch.items or leader.shard.queued
+    fleet[2].release()
+    fleet[3].release()
+    fleet.pass_time(500)
+    records = [leader.shard.keyspace.replies.find(request, (leader.shard.raft.term, 0)) for request in requests]
+    assert [record.count for record in records] == [1, 1]
+
+
 def test_a_session_keeps_one_record():
     fleet = sharded_fleet()
     run(fleet, *[f"INCR {B}", "PING", f"MSET {A} 1 {B} 1", "DBSIZE"] * 10)

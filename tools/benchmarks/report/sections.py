@@ -95,7 +95,9 @@ SECTIONS = {
         ["bench cold --size-mb=1000 --budget-mb=100 --requests=50000 --pipeline=1"],
         "--size-mb=10 --budget-mb=1 --requests=1000",
     ),
-    "keys": Section(12, tables.keys, ["bench keys --millions=8"], "--millions=0.002 --read-seconds=0.1"),
+    "keys": Section(
+        45, tables.keys, ["bench keys --millions=8", "bench keys --millions=20"], "--millions=0.002 --read-seconds=0.1"
+    ),
     "large-values": Section(
         2.5,
         tables.large_values,

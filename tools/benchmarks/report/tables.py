@@ -234,8 +234,11 @@ def cold(found: Json) -> str:
     )
 
 
-def keys(found: Json) -> str:
-    return many_keys.table({label: many_keys.Result(**each) for label, each in found.items()})
+def keys(small: Json, large: Json) -> str:
+    runs = {"8 million": small, "20 million": large}
+    return many_keys.table({
+        f"{label}, {size}": many_keys.Result(**each) for size, found in runs.items() for label, each in found.items()
+    })  # fmt: skip
 
 
 def large_values(found: Json) -> str:

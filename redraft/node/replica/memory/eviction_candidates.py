@@ -173,8 +173,8 @@ class EvictionCandidates:
         wanted = EVICTIONS_PER_SAMPLE * self._node.settings.maxmemory_samples
         databases = [numbered for numbered in self._shard.keyspace.databases.items() if self._count_in(numbered[1])]
         for number, database in databases:
-            if exempt:
-                database.skip_samples(self._node.random, exempt)
+            if exempt and database.skip_samples(self._node.random, exempt):
+                self._until_prefetch = 0
             keys = self._draw(database, min(wanted, 2 * self._count_in(database)))
             if exempt:
                 keys = [key for key in keys if key_slot(key) not in exempt]
