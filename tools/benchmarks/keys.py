@@ -4,7 +4,8 @@ The keys are sessions: 24-byte names, 100 random bytes and a TTL. One client wri
 does not fsync here, since it would for each key of a pipeline. CPU time includes RocksDB's compactions.
 
 After background work has ended, one client reads random keys in pipelines of 100, from the page cache. Then the server
-is killed with SIGKILL, and the restart is timed up to the first reply with a value.
+is killed with SIGKILL, and the restart is timed up to the first reply with a value. Python's bytecode is cached, as it
+is in an installed package.
 
     tools/bench keys --millions 8
     tools/bench keys --millions 20 --capacity 1gb
@@ -12,6 +13,7 @@ is killed with SIGKILL, and the restart is timed up to the first reply with a va
 
 from __future__ import annotations
 
+import os
 import re
 import socket
 import subprocess
@@ -64,7 +66,8 @@ def value_of(number: int) -> bytes:
 def serving(command: list[str], port: int, key: bytes) -> Iterator[int]:
     """Run a server until it has answered a GET, and yield its process id. SIGKILL ends it."""
     line = [*command, "--bind", "127.0.0.1", "--port", str(port)]
-    process = subprocess.Popen(line, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    environment = os.environ | {"PYTHONDONTWRITEBYTECODE": ""}  # or a restart would compile the source again
+    process = subprocess.Popen(line, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     try:
         while process.poll() is None:
             with suppress(OSError, EOFError), closing(Connection(port, timeout=600)) as connection:
