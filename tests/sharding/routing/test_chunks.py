@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from redraft.sharding.routing.cross_shard import MAX_PIPELINE_NS
 from support.cross_shard import LAYOUTS, A, B, C, D, key_in, sharded_fleet
 from support.fleet import say
 from support.processes import ReplyError
@@ -62,6 +63,16 @@ def test_a_pipeline_of_large_values_is_one_commit(fleet, count, size):
     replies = say(fleet, fleet[1].connect(), *lines, f"STRLEN {D}")
     assert replies == [b"OK"] * count + [size + count - 1]
     assert fleet[1].node.transactions.statistics.commits == 1
+
+
+@pytest.mark.parametrize("names", [["INCR"], ["INCR", "DECR"]], ids=["one command", "mixed"])
+def test_a_pipeline_of_slow_calls_commits_several_time_slices_at_once(fleet, names):
+    for name in names:
+        statistics = fleet[1].node.table.find(name.encode()).statistics
+        statistics.calls, statistics.nanoseconds = 10**9, 10**9 * MAX_PIPELINE_NS * 10 // 499  # 50 calls fill a commit
+    lines = [f"{names[number % len(names)]} {KEYS[number % 4]}" for number in range(100)]
+    assert say(fleet, fleet[1].connect(), *lines) == World().connect().pipeline(*lines)
+    assert fleet[1].node.transactions.statistics.commits == 2
 
 
 def test_a_protocol_error_follows_the_replies_to_input_that_was_read_ahead():
