@@ -3,7 +3,7 @@
 The other workloads each have their own keys, mostly short-lived, so their requests rarely wait for one another. Here
 single commands, cross-shard transactions, scripts and searches race on the same few keys, at any node. The keys live
 long enough to migrate, to become cold or paged, and to outlast an upgrade. Requests come in bursts: at random times,
-and when a migration seals the slot of a key.
+when the migration of a key begins, and when its slot is sealed. The second kind makes the seal wait for locks.
 
 Every reply that shows a counter is checked. The value is at least the highest that was seen before the request, and at
 most the number of increments that may have executed. No two increments return the same value. With eviction, only the
@@ -35,7 +35,7 @@ FIRST_ROUND = 2_000_000
 """Keeps the clients' numbers apart from those of other rounds."""
 KEYS_OF_A_KIND = 4
 MAX_ROUNDS = 2
-"""Limits the random bursts that pile up during an outage. Seals are rare, and always get theirs."""
+"""Limits the random bursts that pile up during an outage. Migrations are rare, and always get theirs."""
 PADDING = [word for number in range(12) for word in (number, f"padding-{number}")]
 """Members that spread a collection over several pages."""
 
@@ -125,10 +125,10 @@ class SharedKeys:
             self._clients.after(int(self._random.expovariate(1.0) * mean_ns), self._on_due)
 
     def _on_migration_command(self, word: bytes, number: int, is_logged: bool) -> None:
-        if word == b"SEAL" and is_logged:
-            self._cluster.events.after(0, self._on_seal, number)
+        if word in (b"RECEIVE", b"SEAL") and is_logged:
+            self._cluster.events.after(0, self._on_migration_step, number)
 
-    def _on_seal(self, number: int) -> None:
+    def _on_migration_step(self, number: int) -> None:
         tables = [machine.node.config.metadata for machine in self._cluster.up()]
         slots = next((in_ranges(each.moves[number].slots) for each in tables if number in each.moves), frozenset())
         moving = [each for each in self.keys if key_slot(each.name.encode()) in slots]
