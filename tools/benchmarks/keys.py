@@ -3,9 +3,9 @@
 The keys are sessions: 24-byte names, 100 random bytes and a TTL. One client writes them in pipelines of 2,000. Kvrocks
 does not fsync here, since it would for each key of a pipeline. CPU time includes RocksDB's compactions.
 
-After background work has ended, one client reads random keys in pipelines of 100, from the page cache. Then the server
-is killed with SIGKILL, and the restart is timed up to the first reply with a value. Python's bytecode is cached, as it
-is in an installed package.
+After background work has ended, one client reads random keys in pipelines of 100. The page cache is left as it is.
+Then the server is killed with SIGKILL, and the restart is timed up to the first reply with a value. Python's bytecode
+is cached, as it is in an installed package.
 
     tools/bench keys --millions 8
     tools/bench keys --millions 20 --capacity 1gb
