@@ -3,7 +3,7 @@
 The other workloads each have their own keys, mostly short-lived, so their requests rarely wait for one another. Here
 single commands, cross-shard transactions, scripts and searches race on the same few keys, at any node. The keys live
 long enough to migrate, to become cold or paged, and to outlast an upgrade. Requests come in bursts: at random times,
-when the migration of a key begins, and when its slot is sealed. The second kind makes the seal wait for locks.
+when the migration of a key begins, so that its seal may meet a lock, and when its slot is sealed.
 
 Every reply that shows a counter is checked. The value is at least the highest that was seen before the request, and at
 most the number of increments that may have executed. No two increments return the same value. With eviction, only the
