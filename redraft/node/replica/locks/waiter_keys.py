@@ -258,8 +258,12 @@ class WaiterKeys:
         )
 
     def _with_data(self, keys: set[DbKey]) -> set[DbKey]:
+        """The keys that exist. A replica with a corrupt row cannot tell, and assumes that all do."""
         databases = self._shard.keyspace.databases
-        return {(number, key) for number, key in keys if key in databases.get(number, ())}
+        try:
+            return {(number, key) for number, key in keys if key in databases.get(number, ())}
+        except ColdReadError:
+            return {*keys}
 
     def _refresh(self) -> None:
         """Follow the waiters that were added or removed since the last call."""
