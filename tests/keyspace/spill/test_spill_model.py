@@ -18,6 +18,9 @@ from support.shell import as_bytes
 from support.tries import tries
 
 STEPS = 700
+"""The number of steps after the first key has spilled."""
+MAX_STEPS_TO_SPILL = 20_000
+"""The first spill takes about 400 steps, with a long tail, since a flush into a new image restarts the indexing."""
 
 
 class SpillModel(Model):
@@ -146,10 +149,15 @@ def test_spilling_changes_no_reply_and_loses_no_write(seed, monkeypatch):
     monkeypatch.setattr(merged_orders, "FIRST_PAGE", 1 + seed % 3)
     monkeypatch.setattr(indexing, "STEP_KEYS", 1)
     model = SpillModel(seed)
+    for _ in range(MAX_STEPS_TO_SPILL):
+        model.step()
+        if model.cache.keys.spills:
+            break
+    assert model.cache.keys.spills
+
     for _ in range(STEPS):
         model.step()
     model.check()
-    assert model.cache.keys.spills
 
     while model.keyspace.has_spilled_keys():
         model.warm_up()
