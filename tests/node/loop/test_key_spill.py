@@ -299,6 +299,24 @@ def test_a_replica_that_cannot_read_its_keys_is_repaired_from_another(line):
     assert say(fleet, fleet[1].connect(), "DEBUG DIGEST-VALUE k2") == digest
 
 
+@pytest.mark.slow
+def test_a_follower_that_cannot_look_up_an_awaited_key_takes_it_for_reserved():
+    fleet = spilled_fleet()
+    say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1")
+    run_with_jobs(fleet, 6000)
+    assert say(fleet, fleet[1].connect(), "BLPOP a b 0") == []
+    run_with_jobs(fleet, 1000)
+    follower = next(each for node in (1, 2) for each in fleet[node].node.shards if each.shard.raft.leader is None)
+    waiter_keys, store = follower.locks.waiter_keys, follower.shard.keyspace.cold_store
+    assert waiter_keys.awaited()
+    assert not waiter_keys.reserved()
+
+    follower.shard.keyspace.databases[0].spill.keys.forget()
+    store.source = store.batch_source = mock.Mock(side_effect=CorruptDataError("wrong checksum"))
+    assert waiter_keys.reserved() == waiter_keys.awaited()
+    assert follower.shard.raft.is_halted
+
+
 def test_replicas_with_different_keys_in_memory_agree_after_a_split():
     fleet = spilled_fleet()
     say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1")
