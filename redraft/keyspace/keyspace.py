@@ -29,7 +29,7 @@ from redraft.keyspace.bulk import IDEMPOTENCY_DB, BulkCache
 from redraft.keyspace.cache.interfaces import CachedDatabase
 from redraft.keyspace.cache.lost_pages import on_uncopied
 from redraft.keyspace.cache.value_cache import NO_LIMIT, ValueCache
-from redraft.keyspace.cold.store import ColdStore
+from redraft.keyspace.cold.store import ColdReadError, ColdStore
 from redraft.keyspace.database import Database
 from redraft.keyspace.flush import DatabaseFlush, Flush
 from redraft.keyspace.image_keys import in_image, prefix_of
@@ -49,7 +49,7 @@ from redraft.keyspace.slot_counts import COUNTED_KEYS
 from redraft.keyspace.spill import indexing
 from redraft.keyspace.stored_index import Summaries, is_complete
 from redraft.keyspace.transactions import EMPTY_LEDGER, Ledger
-from redraft.keyspace.waiters import Waiter, Waiters
+from redraft.keyspace.waiters import DbKey, Waiter, Waiters
 from redraft.slots import SlotRanges
 from redraft.values import thresholds
 from redraft.values.btree.store import PAGE_PREFIX
@@ -377,6 +377,13 @@ class Keyspace:
         if not self.library.replication.staging:
             return self.databases
         return {number: each for number, each in self.databases.items() if not self.is_staged(number)}
+
+    def existing(self, keys: set[DbKey]) -> set[DbKey]:
+        """The keys that exist, even if they have expired. A replica with a corrupt row halts, and returns all."""
+        try:
+            return {(number, key) for number, key in keys if key in self.databases.get(number, ())}
+        except ColdReadError:
+            return {*keys}
 
     def number_of(self, database: Database) -> int:
         """A database's current number."""

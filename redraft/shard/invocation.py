@@ -62,7 +62,10 @@ def missing_keys(context: Context, command: Command, argv: list[bytes]) -> list[
     keys = [] if NO_KEYMISS in command.traits else command.looked_up(argv)
     if BLOCKS_BY_OPTION in command.traits:
         keys = keys[: len(keys) // 2]  # each stream is looked up twice
-    return [(context.database, key) for key in keys if not context.exists(key)]
+    try:
+        return [(context.database, key) for key in keys if not context.exists(key)]
+    except ColdReadError:
+        return []  # the replica has halted
 
 
 def count_run(context: Context, command: Command, argvs: list[list[bytes]], replies: list[Reply]) -> None:

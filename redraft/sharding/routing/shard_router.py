@@ -220,7 +220,8 @@ class ShardRouter:
             run = None
         if not (is_ordered or self._should_batch(session, run, shard_indexes)):
             return None
-        if run is not None:  # `submit_pipeline` has its own limit, of several time slices
+        if run is not None:
+            # An ordered pipeline is cut by `submit_pipeline`, after several time slices.
             called = [run] * (len(known) if is_ordered else min(len(known), self._slices.max_calls(run)))
         elif mixed := self._admission.admit_prefix(session, commands, transactions=is_ordered, unbatched=True):
             called = mixed.commands

@@ -234,12 +234,12 @@ class WaiterKeys:
         if not keys:
             return set()
         if not is_leader:
-            return self._with_data(keys)
+            return self._shard.keyspace.existing(keys)
         keyspace = self._shard.keyspace
         state = self._shard.applied.index, keyspace.waiters.version
         if self._reserved[0] != state:
             groups = {self._usages[token].group.keys for token in self._woken if token in self._usages}
-            reserved = self._with_data(set[DbKey]().union(*groups))
+            reserved = keyspace.existing(set[DbKey]().union(*groups))
             self._reserved = state if keyspace.undo_log is None else None, reserved
         return self._reserved[1]
 
@@ -253,17 +253,9 @@ class WaiterKeys:
             return self.reaches(keys, self.reserved())
         awaited = self.awaited() & keys.names()
         return any(
-            len(component) > MAX_EXAMINED_KEYS or self._with_data(component)
+            len(component) > MAX_EXAMINED_KEYS or self._shard.keyspace.existing(component)
             for component in self._links.components(awaited)
         )
-
-    def _with_data(self, keys: set[DbKey]) -> set[DbKey]:
-        """The keys that exist. A replica with a corrupt row cannot tell, and assumes that all do."""
-        databases = self._shard.keyspace.databases
-        try:
-            return {(number, key) for number, key in keys if key in databases.get(number, ())}
-        except ColdReadError:
-            return {*keys}
 
     def _refresh(self) -> None:
         """Follow the waiters that were added or removed since the last call."""
