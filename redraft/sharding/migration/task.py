@@ -491,7 +491,7 @@ class MigrationTask:
         """Whether sending the changed paged values may take many chunks."""
         databases = self._keyspace.by_label()
         for named in self._changed:
-            stored: object = databases[named[0]].stored(named[1])
+            stored: object = databases[named[0]].resident(named[1])  # paged values never spill
             if isinstance(stored, Paged) and (are_patches_long or not self._paged.can_patch(named, stored)):
                 return True
         return False

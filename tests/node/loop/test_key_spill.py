@@ -13,6 +13,7 @@ from redraft.levels import KEY_INDEX
 from redraft.node.loop import key_spill
 from redraft.node.replica.memory.eviction_candidates import EvictionCandidates
 from redraft.sharding.migration import task
+from redraft.sharding.migration.chunks import QUIET_FACTOR
 from redraft.slots import key_slot
 from support.fleet import say
 from support.shards import run_with_jobs
@@ -346,6 +347,41 @@ def test_a_split_during_a_mass_expiry_seals_its_slots_after_the_backlog(monkeypa
     run_with_jobs(fleet, 60_000)
     assert len(backlogs) == 1
     assert backlogs[0] <= 50
+
+
+@pytest.mark.slow
+def test_a_split_reads_changed_keys_that_have_spilled_again_one_chunk_at_a_time(monkeypatch):
+    keys, chunk_keys = 1000, 20
+    monkeypatch.setattr("redraft.sharding.migration.chunks.CHUNK_KEYS", chunk_keys)
+    monkeypatch.setattr(task, "PREFETCHED_CHANGES", chunk_keys)
+    fleet = spilled_fleet(keys)
+    keyspace, reads = keyspace_of(fleet[1]), []
+    store, source = keyspace.cold_store, keyspace.cold_store.source
+    copy_changes, bring = task.MigrationTask._copy_changes, task.MigrationTask._bring
+
+    def read(name):
+        reads[-1] += 1
+        return source(name)
+
+    async def after_overwrites(migration):
+        for number in range(keys):
+            migration.on_write(keyspace.databases[0], b"k%d" % number, True)
+        keyspace.databases[0].spill.keys.forget()
+        reads.append(0)
+        with mock.patch.multiple(store, source=read, batch_source=lambda names: [*map(read, names)]):
+            await copy_changes(migration)
+
+    async def counting(migration, chunk):
+        reads.append(0)
+        await bring(migration, chunk)
+
+    monkeypatch.setattr(task.MigrationTask, "_copy_changes", after_overwrites)
+    monkeypatch.setattr(task.MigrationTask, "_bring", counting)
+    say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1")
+    run_with_jobs(fleet, 10_000)
+    assert not fleet[1].node.config.metadata.moves
+    assert sum(reads) > keys // 3
+    assert max(reads) <= (QUIET_FACTOR + 1) * chunk_keys
 
 
 def test_a_split_does_not_wait_for_a_backlog_of_expired_keys_that_stays(monkeypatch):
