@@ -135,6 +135,8 @@ class Image:
         self._is_writable = False
         self.needs_restart = False
         """Whether a write has run out of space, after which RocksDB may refuse all others."""
+        self.unprobed_tombstones: int | None = None
+        """The tombstones ingested since the last search for runs of them; None before the first search."""
         self._users = _PinCount()
         self._split: dict[bytes, int] = {}
         self._exists = self._has_database()
@@ -518,6 +520,7 @@ class ImageWriter:
         self._parts: SstFileWriter | None = None
         """The SST file for parts of split records, created on demand."""
         self._split = image.split()
+        self._tombstones = 0
 
     def put(self, key: bytes, value: bytes) -> None:
         """Set a record, or after all records a row or a page. Raises StorageError."""
@@ -602,6 +605,7 @@ class ImageWriter:
 
     def delete(self, key: bytes) -> None:
         """Remove a record, whether it is there or not. Raises StorageError."""
+        self._tombstones += 1
         if key >= FIRST_PART:
             self._write_page(key, None)
             return
@@ -630,6 +634,8 @@ class ImageWriter:
                 sync_file(self._image.path / name)
                 writer.finish()
         self._image.ingest(list(writers), self._split)
+        if self._image.unprobed_tombstones is not None:
+            self._image.unprobed_tombstones += self._tombstones
         self._unpin()
 
     def _needs_spacer(self) -> bool:

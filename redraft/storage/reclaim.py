@@ -25,6 +25,7 @@ from redraft.storage.image import Image
 from redraft.storage.manifest_edits import without_tables
 from redraft.storage.mirror import Mirror
 from redraft.storage.rocks import translated
+from redraft.storage.space import tombstones
 from redraft.storage.space.compactions import COMPACTION_FILES
 from redraft.storage.space.disk import WriteMeter
 from redraft.storage.space.tables import BOTTOM_LEVEL, Table, batches, list_tables, total_bytes, upper_bytes
@@ -59,11 +60,36 @@ def reclaim(
     yield from _compact(image, shared)
 
 
-def _compact(image: Image, shared: Shared) -> ReclaimSteps:
+def needs_probe(image: Image) -> bool:
+    """Whether an image may have gained a long run of tombstones."""
+    if image.unprobed_tombstones is None:
+        return image.compactions.size_bytes >= tombstones.MIN_IMAGE_BYTES
+    return image.unprobed_tombstones >= tombstones.MIN_TOMBSTONES
+
+
+def remove_tombstone_runs(image: Image, shared: Shared = nullcontext) -> ReclaimSteps:
+    """Compact the key ranges that have long runs of tombstones. Flushes may run between the steps, and within `shared`.
+    Raises StorageError."""
+    image.unprobed_tombstones = 0
+    try:
+        database, pin = image.hold()
+        with pin, shared(), translated(f"probing the image {image.path}"):
+            runs = tombstones.find_runs(database, image.path, list_tables(database))
+        for first, last in runs:
+            yield
+            yield from _compact(image, shared, first, last)
+    except BaseException:  # which includes the caller's stopping early
+        image.unprobed_tombstones = None
+        raise
+
+
+def _compact(image: Image, shared: Shared, start: bytes | None = None, end: bytes | None = None) -> ReclaimSteps:
+    """Compact the keys from `start` to `end`, a few files in each step. None is unbounded."""
     image.update_compactions()
     bottom = [each for each in image.compactions.tables if each.level == BOTTOM_LEVEL]
-    ends = [batch[-1].last for batch in batches(bottom, COMPACTION_FILES * image.disk.file_bytes)]
-    for first, last in pairwise([None, *ends[:-1], None]):
+    bounds = [batch[-1].last for batch in batches(bottom, COMPACTION_FILES * image.disk.file_bytes)][:-1]
+    inner_bounds = [key for key in bounds if (start is None or start < key) and (end is None or key < end)]
+    for first, last in pairwise([start, *inner_bounds, end]):
         if not image.compactions.fits():
             return
         database, pin = image.hold()

@@ -81,6 +81,11 @@ def is_corruption(error: StorageError) -> bool:
     return isinstance(error, CorruptDataError) or os.strerror(errno.EIO) in str(error)
 
 
+def is_incomplete(error: Exception) -> bool:
+    """Whether an untranslated error means that a read has reached a limit that its options set."""
+    return str(error).startswith("Result incomplete")
+
+
 def open_database(path: Path | str, options: Options, *, is_read_only: bool = False) -> Rdict:
     """Open a database. RocksDB errors are not translated."""
     access = AccessType.read_only() if is_read_only else AccessType.read_write()

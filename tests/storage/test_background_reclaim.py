@@ -9,10 +9,12 @@ from unittest import mock
 import pytest
 import trio
 import trio.testing
+from rocksdict import ReadOptions
 
 from redraft.levels import NEWEST
 from redraft.server.persistence.reclaimer import Reclaimer
-from redraft.storage.space import garbage
+from redraft.storage.rocks import is_incomplete
+from redraft.storage.space import garbage, tombstones
 from redraft.storage.space.garbage import QUIET_CHECKS, GarbageEstimate
 
 KEYS = [b"key:%d" % number for number in range(200)]
@@ -150,6 +152,84 @@ def test_a_flush_does_not_wait_for_a_background_compaction(open_node):
         background.run(30)
     assert flushed == [node.shard.applied.index]
     assert sum(files(node).values()) < 30 * VALUE_BYTES
+
+
+@pytest.fixture
+def _short_runs(monkeypatch):
+    limits = {"MIN_TOMBSTONES": 1000, "MIN_IMAGE_BYTES": 50_000, "PROBE_STRIDE_BLOCKS": 1, "PROBE_TOMBSTONES": 100}
+    for name, value in limits.items():
+        monkeypatch.setattr(tombstones, name, value)
+
+
+def has_run_of_tombstones(node, length=1000):
+    options = ReadOptions()
+    options.set_max_skippable_internal_keys(length)
+    database, pin = node.image.hold()
+    with pin:
+        iterator = database.iter(options)
+        iterator.seek_to_first()
+        while iterator.valid():
+            iterator.next()
+        try:
+            iterator.status()
+        except Exception as error:
+            if is_incomplete(error):
+                return True
+            raise
+    return False
+
+
+def fill_and_delete(node, deleted):
+    """Delete some of 15,000 adjacent keys, which are too small a share of the image to count as much garbage."""
+    keys = [b"{tag}%05d" % number for number in range(15_000)]
+    execute(node, [[b"SET", key, Random(key).randbytes(5 * VALUE_BYTES)] for key in KEYS])
+    execute(node, [[b"MSET", *(word for key in keys for word in (key, b"value"))]])
+    node.flush()
+    Background(node).run(10)
+    execute(node, [[b"DEL", *keys[deleted]]])
+    node.flush()
+
+
+@pytest.mark.usefixtures("_short_runs")
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_long_run_of_tombstones_is_compacted_although_it_takes_little_space(open_node, restarts):
+    fill_and_delete(node := open_node(), slice(2000, 5000))
+    digest = node.call(b"DEBUG", b"DIGEST")
+    assert has_run_of_tombstones(node)
+    if restarts:
+        node.close()
+        node = open_node(node.path)
+    background = Background(node)
+    with mock.patch.object(node.storage, "reclaim") as reclaim:
+        background.run(10)
+    assert not reclaim.called
+    assert not has_run_of_tombstones(node)
+    assert node.call(b"DEBUG", b"DIGEST") == digest
+
+    with mock.patch.object(tombstones, "find_runs") as find_runs:
+        background.run(600)
+    assert not find_runs.called
+
+
+@pytest.mark.usefixtures("_short_runs")
+def test_tombstones_between_live_keys_start_no_compaction(open_node):
+    fill_and_delete(node := open_node(), slice(0, 6000, 2))
+    before = files(node)
+    with mock.patch.object(tombstones, "find_runs", wraps=tombstones.find_runs) as find_runs:
+        Background(node).run(10)
+    assert find_runs.call_count == 1
+    assert files(node) == before
+
+
+@pytest.mark.usefixtures("_short_runs")
+def test_a_run_of_tombstones_is_compacted_after_a_checkpoint_has_interrupted_that(open_node):
+    fill_and_delete(node := open_node(), slice(2000, 5000))
+    background = Background(node)
+    with mock.patch.object(node.storage, "has_checkpoints", side_effect=lambda: node.image.unprobed_tombstones == 0):
+        background.run(10)
+    assert has_run_of_tombstones(node)
+    background.run(10)
+    assert not has_run_of_tombstones(node)
 
 
 def test_the_log_frees_the_entries_that_it_has_dropped(open_node, monkeypatch):

@@ -2,7 +2,8 @@
 
 With plenty of space, a store gets a pass of `storage.reclaim` only for the garbage that RocksDB's own compactions leave
 (`storage.space.garbage`), and flushes continue meanwhile. Once the stores take more than is free, so do those with many
-recent writes. When the node is short of space, so does every store that has changed.
+recent writes. When the node is short of space, so does every store that has changed. Long runs of tombstones are
+compacted however little space they take, because they stall scans (`storage.space.tombstones`).
 
 Invariant: one step runs at a time, in a worker thread, and no snapshot replaces an image during a step.
 """
@@ -31,6 +32,7 @@ from redraft.node.replica.flush.flusher import Phase
 from redraft.node.shard_context import ShardContext
 from redraft.server.persistence.shard_storage import DiskShardStorage
 from redraft.storage.log_store import LogStore
+from redraft.storage.reclaim import ReclaimSteps, needs_probe
 from redraft.storage.space.compactions import COMPACTION_FILES
 from redraft.storage.space.disk import Disk
 from redraft.storage.space.garbage import GARBAGE_DIVISOR, GarbageEstimate
@@ -209,11 +211,15 @@ class Reclaimer:
     async def _reclaim_in_background(self, wake: Callable[[], None]) -> None:
         node, store = self._node, self._store
         for shard_ctx in self._round_robin.take(node.shards):
-            if not (shard_ctx.shard.flushed and await self._is_due(shard_ctx) and await self._flush(shard_ctx, wake)):
+            if not shard_ctx.shard.flushed:
                 continue
-            if await self._reclaim_image(shard_ctx, wake, is_urgent=False):
-                tables = self._storages[shard_ctx.shard.group].image.compactions.tables
-                self._estimates[shard_ctx].on_reclaimed(total_bytes(tables) - upper_bytes(tables))
+            storage = self._storages[shard_ctx.shard.group]
+            if await self._is_due(shard_ctx) and await self._flush(shard_ctx, wake):
+                if await self._reclaim_image(shard_ctx, wake, is_urgent=False):
+                    tables = storage.image.compactions.tables
+                    self._estimates[shard_ctx].on_reclaimed(total_bytes(tables) - upper_bytes(tables))
+            elif needs_probe(storage.image) and not storage.image.compactions.is_paused:
+                await self._run_steps(shard_ctx, storage.remove_tombstone_runs(), wake, is_urgent=False)
         if store.trims == self._checked_trims != self._settled_trims:
             self._settled_trims = store.trims
             size_bytes = await trio.to_thread.run_sync(store.size_bytes)
@@ -299,7 +305,19 @@ class Reclaimer:
         storage = self._storages[shard_ctx.shard.group]
         changes, compactions = storage.changes, storage.image.compactions
         failures, self._is_idle = shard_ctx.flusher.failures, False
-        with closing(storage.reclaim(is_thorough=failures > 0, admits_flushes=not is_urgent)) as steps:
+        steps = storage.reclaim(is_thorough=failures > 0, admits_flushes=not is_urgent)
+        if not await self._run_steps(shard_ctx, steps, wake, is_urgent=is_urgent):
+            return False
+        left = upper_bytes(compactions.tables), max(1, self._disk.room_bytes())
+        self._passes[shard_ctx] = _Pass(changes, failures, *(() if compactions.fits() else left))
+        return True
+
+    async def _run_steps(
+        self, shard_ctx: ShardContext, steps: ReclaimSteps, wake: Callable[[], None], *, is_urgent: bool
+    ) -> bool:
+        """Run steps that rewrite an image's files, and return whether all have run."""
+        storage = self._storages[shard_ctx.shard.group]
+        with closing(steps):
             try:
                 while self._may_use(shard_ctx) and not storage.has_checkpoints():
                     if not is_urgent:
@@ -308,14 +326,12 @@ class Reclaimer:
                         if shard_ctx.flusher.phase is Phase.FINISHING:
                             await trio.sleep(SHORT_SECONDS)
                             continue
-                        compactions.is_active = True  # for `follow_compactions`
+                        storage.image.compactions.is_active = True  # for `follow_compactions`
                         self._flushed.set()
                     with shard_ctx.flusher.using_image():
                         is_over = await trio.to_thread.run_sync(next, steps, True)
                     wake()
                     if is_over:
-                        left = upper_bytes(compactions.tables), max(1, self._disk.room_bytes())
-                        self._passes[shard_ctx] = _Pass(changes, failures, *(() if compactions.fits() else left))
                         return True
                     await self._reclaim_log()
             except CorruptDataError as error:

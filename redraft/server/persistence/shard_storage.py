@@ -61,7 +61,7 @@ from redraft.storage.markers import (
     SNAPSHOT_MARKER,
 )
 from redraft.storage.open_images import OpenImages
-from redraft.storage.reclaim import ReclaimSteps, reclaim
+from redraft.storage.reclaim import ReclaimSteps, reclaim, remove_tombstone_runs
 from redraft.storage.rocks import is_corruption, translated
 from redraft.storage.space.disk import Disk
 from redraft.storage.space.garbage import MIN_GARBAGE_BYTES, estimate_stored_bytes
@@ -230,8 +230,17 @@ class DiskShardStorage:
         """Free the space of obsolete records. Each step is slow, may run in any thread, and counts as a use of the
         image (`Flusher.using_image`). If it `admits_flushes`, they need not wait for its compactions, and no step may
         begin while one is finishing, since that may replace the image. Raises StorageError."""
-        epoch, shared = self.image.epoch, self._admitting_flushes if admits_flushes else nullcontext
-        with closing(reclaim(self.image, self._replacing.exclusive, shared, is_thorough=is_thorough)) as steps:
+        shared = self._admitting_flushes if admits_flushes else nullcontext
+        return self._guarded(reclaim(self.image, self._replacing.exclusive, shared, is_thorough=is_thorough))
+
+    def remove_tombstone_runs(self) -> ReclaimSteps:
+        """Compact long runs of tombstones, in steps like those of a `reclaim` that admits flushes."""
+        return self._guarded(remove_tombstone_runs(self.image, self._admitting_flushes))
+
+    def _guarded(self, steps: ReclaimSteps) -> ReclaimSteps:
+        """Run each step under the lock for changes, and stop once another image has replaced this one."""
+        epoch = self.image.epoch
+        with closing(steps):
             while True:
                 with self._changing:
                     if self.image.epoch != epoch or next(steps, True):
