@@ -379,11 +379,16 @@ class Keyspace:
         return {number: each for number, each in self.databases.items() if not self.is_staged(number)}
 
     def existing(self, keys: set[DbKey]) -> set[DbKey]:
-        """The keys that exist, even if they have expired. A replica with a corrupt row halts, and returns all."""
+        """The keys that exist, even if they have expired. If a record is corrupt, the replica halts and all keys are
+        assumed to exist."""
         try:
             return {(number, key) for number, key in keys if key in self.databases.get(number, ())}
         except ColdReadError:
             return {*keys}
+
+    def has_any(self, keys: set[DbKey]) -> bool:
+        """Whether `existing` would return a key. The lookups stop at the first one."""
+        return any(self.existing({key}) for key in keys)
 
     def number_of(self, database: Database) -> int:
         """A database's current number."""

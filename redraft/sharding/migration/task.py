@@ -448,7 +448,10 @@ class MigrationTask:
         before = FINAL_ATTEMPT
         paged_chunks = FINAL_ATTEMPT
         for _ in range(MAX_ROUNDS):
-            has_much_paged = self._has_paged_changes(are_patches_long=paged_chunks > FEW_PAGED_CHUNKS)
+            # With more changes the answer does not matter, and visiting them all would be one long step.
+            has_much_paged = len(self._changed) < THROTTLED_CHANGES and self._has_paged_changes(
+                are_patches_long=paged_chunks > FEW_PAGED_CHUNKS
+            )
             has_few = len(self._changed) <= FEWEST_CHANGES or before // 2 < len(self._changed) <= FEW_CHANGES
             if has_few and not has_much_paged:
                 break

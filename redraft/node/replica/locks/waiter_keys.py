@@ -253,7 +253,7 @@ class WaiterKeys:
             return self.reaches(keys, self.reserved())
         awaited = self.awaited() & keys.names()
         return any(
-            len(component) > MAX_EXAMINED_KEYS or self._shard.keyspace.existing(component)
+            len(component) > MAX_EXAMINED_KEYS or self._shard.keyspace.has_any(component)
             for component in self._links.components(awaited)
         )
 

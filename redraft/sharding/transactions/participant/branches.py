@@ -276,7 +276,7 @@ class Branches:
         if request.extends and all(number == REQUESTS for number, _ in granted.keys.names()):
             return 0  # all its keys were denied
         keeps_time = request.keeps_time and not granted.keys.has_prefixes
-        if keeps_time and not self._shard.keyspace.existing(granted.keys.names()):
+        if keeps_time and not self._shard.keyspace.has_any(granted.keys.names()):
             # An absent key may have expired after the transaction's time.
             counts = [
                 (database.generation, database.expired, database.expired_fields) for database in databases.values()
