@@ -135,7 +135,7 @@ class Image:
         self._is_writable = False
         self.needs_restart = False
         """Whether a write has run out of space, after which RocksDB may refuse all others."""
-        self.unprobed_tombstones: int | None = None
+        self.new_tombstones: int | None = None
         """The tombstones ingested since the last search for runs of them; None before the first search."""
         self._users = _PinCount()
         self._split: dict[bytes, int] = {}
@@ -634,8 +634,8 @@ class ImageWriter:
                 sync_file(self._image.path / name)
                 writer.finish()
         self._image.ingest(list(writers), self._split)
-        if self._image.unprobed_tombstones is not None:
-            self._image.unprobed_tombstones += self._tombstones
+        if self._image.new_tombstones is not None:
+            self._image.new_tombstones += self._tombstones
         self._unpin()
 
     def _needs_spacer(self) -> bool:

@@ -60,26 +60,29 @@ def reclaim(
     yield from _compact(image, shared)
 
 
-def needs_probe(image: Image) -> bool:
+def may_have_tombstone_runs(image: Image) -> bool:
     """Whether an image may have gained a long run of tombstones."""
-    if image.unprobed_tombstones is None:
+    if image.new_tombstones is None:
         return image.compactions.size_bytes >= tombstones.MIN_IMAGE_BYTES
-    return image.unprobed_tombstones >= tombstones.MIN_TOMBSTONES
+    return image.new_tombstones >= tombstones.MIN_TOMBSTONES
 
 
 def remove_tombstone_runs(image: Image, shared: Shared = nullcontext) -> ReclaimSteps:
     """Compact the key ranges that have long runs of tombstones. Flushes may run between the steps, and within `shared`.
     Raises StorageError."""
-    image.unprobed_tombstones = 0
+    image.new_tombstones = 0
     try:
         database, pin = image.hold()
-        with pin, shared(), translated(f"probing the image {image.path}"):
+        with pin, shared(), translated(f"searching the image {image.path}"):
             runs = tombstones.find_runs(database, image.path, list_tables(database))
+        image.update_compactions()
         for first, last in runs:
             yield
             yield from _compact(image, shared, first, last)
+        if runs and not image.compactions.fits():
+            image.new_tombstones = None
     except BaseException:  # which includes the caller's stopping early
-        image.unprobed_tombstones = None
+        image.new_tombstones = None
         raise
 
 

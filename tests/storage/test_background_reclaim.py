@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import closing, nullcontext, suppress
 from random import Random
 from unittest import mock
 
@@ -13,9 +13,13 @@ from rocksdict import ReadOptions
 
 from redraft.levels import NEWEST
 from redraft.server.persistence.reclaimer import Reclaimer
+from redraft.storage.image import Image
+from redraft.storage.image_records import FORMAT, ImageMeta
+from redraft.storage.reclaim import remove_tombstone_runs
 from redraft.storage.rocks import is_incomplete
 from redraft.storage.space import garbage, tombstones
 from redraft.storage.space.garbage import QUIET_CHECKS, GarbageEstimate
+from redraft.storage.space.tables import list_tables
 
 KEYS = [b"key:%d" % number for number in range(200)]
 VALUE_BYTES = 4000
@@ -156,7 +160,7 @@ def test_a_flush_does_not_wait_for_a_background_compaction(open_node):
 
 @pytest.fixture
 def _short_runs(monkeypatch):
-    limits = {"MIN_TOMBSTONES": 1000, "MIN_IMAGE_BYTES": 50_000, "PROBE_STRIDE_BLOCKS": 1, "PROBE_TOMBSTONES": 100}
+    limits = {"MIN_TOMBSTONES": 1000, "MIN_IMAGE_BYTES": 50_000, "SEEK_STRIDE_BLOCKS": 1, "SEEK_TOMBSTONES": 100}
     for name, value in limits.items():
         monkeypatch.setattr(tombstones, name, value)
 
@@ -219,13 +223,39 @@ def test_tombstones_between_live_keys_start_no_compaction(open_node):
         Background(node).run(10)
     assert find_runs.call_count == 1
     assert files(node) == before
+    assert not node.image.compactions.is_active
 
 
 @pytest.mark.usefixtures("_short_runs")
-def test_a_run_of_tombstones_is_compacted_after_a_checkpoint_has_interrupted_that(open_node):
+def test_two_runs_of_tombstones_with_a_live_file_between_them_are_compacted_separately(tmp_path):
+    def keys(letters):
+        return [b"%c%05d" % (letter, number) for letter in letters for number in range(4000)]
+
+    with closing(Image(tmp_path / "image")) as image:
+        database, pin = image.hold()
+        with pin:
+            for letter in (b"a", b"m", b"z"):  # one file for each, in the bottom level
+                writer = image.new_file("flush-test.sst")
+                for key in keys(letter):
+                    writer[key] = b"value"
+                writer.finish()
+                image.ingest(["flush-test.sst"], {})
+            flush = image.writer()
+            for key in keys(b"az"):
+                flush.delete(key)
+            flush.finish(ImageMeta(FORMAT, 1, b""))
+            runs = tombstones.find_runs(database, image.path, list_tables(database))
+            assert [(first[:1], last[:1]) for first, last in runs] == [(b"a", b"a"), (b"z", b"z")]
+            with mock.patch.object(image, "hold", return_value=(spy := mock.Mock(wraps=database), nullcontext())):
+                list(remove_tombstone_runs(image))
+            assert [call.args for call in spy.compact_range.call_args_list] == runs
+
+
+@pytest.mark.usefixtures("_short_runs")
+def test_an_interrupted_compaction_of_a_run_of_tombstones_is_resumed(open_node):
     fill_and_delete(node := open_node(), slice(2000, 5000))
     background = Background(node)
-    with mock.patch.object(node.storage, "has_checkpoints", side_effect=lambda: node.image.unprobed_tombstones == 0):
+    with mock.patch.object(node.storage, "has_checkpoints", side_effect=lambda: node.image.new_tombstones == 0):
         background.run(10)
     assert has_run_of_tombstones(node)
     background.run(10)

@@ -32,7 +32,7 @@ from redraft.node.replica.flush.flusher import Phase
 from redraft.node.shard_context import ShardContext
 from redraft.server.persistence.shard_storage import DiskShardStorage
 from redraft.storage.log_store import LogStore
-from redraft.storage.reclaim import ReclaimSteps, needs_probe
+from redraft.storage.reclaim import ReclaimSteps, may_have_tombstone_runs
 from redraft.storage.space.compactions import COMPACTION_FILES
 from redraft.storage.space.disk import Disk
 from redraft.storage.space.garbage import GARBAGE_DIVISOR, GarbageEstimate
@@ -218,7 +218,7 @@ class Reclaimer:
                 if await self._reclaim_image(shard_ctx, wake, is_urgent=False):
                     tables = storage.image.compactions.tables
                     self._estimates[shard_ctx].on_reclaimed(total_bytes(tables) - upper_bytes(tables))
-            elif needs_probe(storage.image) and not storage.image.compactions.is_paused:
+            elif may_have_tombstone_runs(storage.image) and not storage.image.compactions.is_paused:
                 await self._run_steps(shard_ctx, storage.remove_tombstone_runs(), wake, is_urgent=False)
         if store.trims == self._checked_trims != self._settled_trims:
             self._settled_trims = store.trims

@@ -4,9 +4,9 @@ An iterator skips all consecutive tombstones in one call, which holds the GIL: a
 after a migration, which deletes adjacent slots, and after an expiry, which deletes adjacent rows. They may be far too
 small a share of the image to count as much garbage (`storage.space.garbage`).
 
-A *probe* is a seek that gives up after a bounded number of tombstones. Probes are spread evenly over the files that
-have many. Several neighbouring probes that give up mark a run. Tombstones between live keys mark none, and are left to
-RocksDB.
+The search uses seeks that give up after a bounded number of tombstones. They are spread evenly over the files that have
+many. Every other file gets one, so that its live keys separate two runs. Several neighbouring seeks that give up mark a
+run. Tombstones between live keys mark none, and are left to RocksDB.
 """
 
 from __future__ import annotations
@@ -26,35 +26,36 @@ from redraft.storage.sst.blocks import BlockFile
 from redraft.storage.sst.encoding import MALFORMED
 
 MIN_TOMBSTONES = 250_000
-"""An image is probed when it is opened, and whenever flushes have added this many."""
+"""An image is searched after a start or a replacement, and whenever flushes have added this many."""
 MIN_IMAGE_BYTES = 1 << 20
 """A smaller image has no long run."""
-PROBE_STRIDE_BLOCKS = 256
-"""A file gets one probe for so many blocks, which hold up to about 50,000 tombstones."""
-PROBE_TOMBSTONES = 8192
-"""The most tombstones that one probe skips."""
-RUN_PROBES = 8
-"""The neighbouring probes that mark a run. A shorter one is not worth a compaction, which includes all of level 0."""
+SEEK_STRIDE_BLOCKS = 256
+"""A file gets one seek for so many blocks, which hold up to about 80,000 tombstones of short keys."""
+SEEK_TOMBSTONES = 8192
+"""The most tombstones that one seek skips."""
+RUN_SEEKS = 8
+"""The neighbouring seeks that mark a run. A shorter one is not worth a compaction, which includes all of level 0."""
 
 
 def find_runs(database: Rdict, directory: Path, tables: Iterable[Table]) -> list[tuple[bytes, bytes]]:
     """Return the approximate first and last key of each long run. Slow, but no call holds the GIL for long. RocksDB
     errors are not translated."""
     options = ReadOptions()
-    options.set_max_skippable_internal_keys(PROBE_TOMBSTONES)
+    options.set_max_skippable_internal_keys(SEEK_TOMBSTONES)
     options.fill_cache(False)  # type: ignore[call-arg]  # rocksdict's stub lacks the argument
     is_in_run = partial(_is_in_run, database, options)
-    groups = [list(keys) for is_run, keys in groupby(_probe_keys(directory, tables), is_in_run) if is_run]
-    return [(keys[0], keys[-1]) for keys in groups if len(keys) >= RUN_PROBES]
+    groups = [list(keys) for is_run, keys in groupby(_seek_keys(directory, tables), is_in_run) if is_run]
+    return [(keys[0], keys[-1]) for keys in groups if len(keys) >= RUN_SEEKS]
 
 
-def _probe_keys(directory: Path, tables: Iterable[Table]) -> list[bytes]:
+def _seek_keys(directory: Path, tables: Iterable[Table]) -> list[bytes]:
     keys: list[bytes] = []
     for table in tables:
+        keys.append(table.first)
         with suppress(OSError, StorageError, *MALFORMED):  # a compaction has removed the file, or it is corrupt
             file = BlockFile(directory / table.name, table.size_bytes)
-            if (file.number(b"rocksdb.deleted.keys") or 0) >= PROBE_TOMBSTONES:
-                keys += [key for key, _ in file.separators(PROBE_STRIDE_BLOCKS)]
+            if (file.number(b"rocksdb.deleted.keys") or 0) >= SEEK_TOMBSTONES:
+                keys += [key for key, _ in file.separators(SEEK_STRIDE_BLOCKS)]
     return sorted(keys)
 
 
