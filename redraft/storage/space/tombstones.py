@@ -5,8 +5,8 @@ after a migration, which deletes adjacent slots, and after an expiry, which dele
 small a share of the image to count as much garbage (`storage.space.garbage`).
 
 The search uses seeks that give up after a bounded number of tombstones. They are spread evenly over the files that have
-many. Every other file gets one, so that its live keys separate two runs. Several neighbouring seeks that give up mark a
-run. Tombstones between live keys mark none, and are left to RocksDB.
+many. Each file also gets one at its first key, so that a file of live keys separates two runs. Several neighbouring
+seeks that give up mark a run. Tombstones between live keys mark none, and are left to RocksDB.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ SEEK_STRIDE_BLOCKS = 256
 SEEK_TOMBSTONES = 8192
 """The most tombstones that one seek skips."""
 RUN_SEEKS = 8
-"""The neighbouring seeks that mark a run. A shorter one is not worth a compaction, which includes all of level 0."""
+"""The neighbouring seeks that mark a run. A shorter run is not worth a compaction, which includes level 0."""
 
 
 def find_runs(database: Rdict, directory: Path, tables: Iterable[Table]) -> list[tuple[bytes, bytes]]:
