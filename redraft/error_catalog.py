@@ -1,4 +1,4 @@
-"""What each error code means to a client. `tools/references` generates docs/errors.md from these declarations.
+"""What each error code means to a client. `tools/references` generates docs/reference/errors.md from this.
 
 A *prefix* is the first word of an error reply. A *tag* names a narrower condition; `error_codes` formats and recognizes
 it. A test checks that the source sends exactly the codes that are declared here.

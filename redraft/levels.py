@@ -5,13 +5,14 @@ change therefore gets a new level and is rejected until the cluster reaches it. 
 node has announced support (`cluster.changes.RaiseLevel`), and never falls. Older versions then cannot join, and exit
 with an error if restarted on their data directory. A new cluster starts at the level its initial members share.
 
-The releases have the levels 1, 18, 22, 29 and 35 (docs/upgrading.md), so a real cluster is at one of these or at
-`NEWEST`. The levels between them remain, because log entries and images store their numbers. A gate is named after its
-feature, so that the code which tests it says what it is about.
+The releases have the levels 1, 18, 22, 29 and 35 (docs/reference/upgrading.md), so a real cluster is at one of these or
+at `NEWEST`. The levels between them remain, because log entries and images store their numbers. A gate is named after
+its feature, so that the code which tests it says what it is about.
 
 To gate something new, add a constant and a row to the table below. If `NEWEST` is above the released levels, give the
-constant that value. Otherwise raise `NEWEST` by one, and change the last row of the table in docs/upgrading.md.
-A write's handler sees only the levels that have an entry format (`shard.entry`), so a gate there needs one too.
+constant that value. Otherwise raise `NEWEST` by one, and change the last row of the table in
+docs/reference/upgrading.md. A write's handler sees only the levels that have an entry format (`shard.entry`), so a gate
+there needs one too.
 
 | Level | Adds                                                       | Module                                   |
 |-------|------------------------------------------------------------|------------------------------------------|

@@ -46,7 +46,7 @@ def block(name: str, content: str = "") -> str:
 
 @pytest.fixture
 def pages(tmp_path: Path) -> Pages:
-    (tmp_path / "docs").mkdir()
+    (tmp_path / "docs" / "reference").mkdir(parents=True)
     (tmp_path / PAGE).write_text("".join(block(name, "old\n") for name in ("machine", *SECTIONS)))
     (tmp_path / README).write_text(block("headline"))
     return Pages(tmp_path)
@@ -86,7 +86,7 @@ def test_the_headline_has_the_sustained_rates_and_no_simulated_figure(pages: Pag
     results = [scale_out.Result(nodes, "SET", rate, 2, 3, 2, 9, 0.1) for nodes, rate in ((3, 200), (24, 1500))]
     pages.save("scaling", record("\n".join([scale_report.HEADER, *map(scale_report.table_row, results)])))
     pages.render("scaling")
-    assert "](pictures/scaling.svg)" in (tmp_path / PAGE).read_text()
+    assert "](../pictures/scaling.svg)" in (tmp_path / PAGE).read_text()
     assert (tmp_path / "docs/pictures/scaling.svg").read_text() == scale_report.plot(results)
     assert (tmp_path / README).read_text() == block("headline")
 

@@ -15,7 +15,7 @@ from redraft.redis_version import NEWEST_REDIS, parse_version
 from support.tools import load
 from support.world import World
 
-PAGE = (Path(__file__).parents[1] / "docs" / "compatibility.md").read_text()
+PAGE = (Path(__file__).parents[1] / "docs" / "reference" / "compatibility.md").read_text()
 references = load("references")
 
 

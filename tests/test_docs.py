@@ -16,7 +16,7 @@ RELATIVE_TEST_PATH = re.compile(r"`(?!redraft/|tests/|tools/)(\w+/[\w/]+\.(?:py|
 LOCAL_LINK = re.compile(r"\]\(([\w./-]*)(?:#([\w-]+))?\)")
 
 each_page = pytest.mark.parametrize(
-    "page", [ROOT / "README.md", REGRESSIONS, *sorted(DOCS.glob("*.md"))], ids=lambda p: p.name
+    "page", [ROOT / "README.md", REGRESSIONS, *sorted(DOCS.rglob("*.md"))], ids=lambda p: str(p.relative_to(ROOT))
 )
 
 
@@ -64,6 +64,6 @@ def test_listed_seeded_bugs_exist() -> None:
 
 
 def test_the_raft_page_answers_nineteen_questions_with_references() -> None:
-    text = (DOCS / "raft.md").read_text()
+    text = (DOCS / "design" / "raft.md").read_text()
     assert text.count("?**") == 19
     assert len(REPOSITORY_PATH.findall(text)) > 25

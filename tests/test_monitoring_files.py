@@ -76,7 +76,8 @@ def test_all_referenced_metrics_exist(path: Path) -> None:
 def test_the_documentation_has_all_alerts() -> None:
     alerts = re.findall(r"alert: (\w+)", RULES.read_text())
     assert alerts
-    assert re.findall(r"^\| `(Redraft\w+)`", (ROOT / "docs/monitoring.md").read_text(), re.MULTILINE) == alerts
+    manual = (ROOT / "docs/reference/monitoring.md").read_text()
+    assert re.findall(r"^\| `(Redraft\w+)`", manual, re.MULTILINE) == alerts
 
 
 @needs_promtool

@@ -10,7 +10,7 @@ from redraft import errors
 from redraft.config.options import BY_NAME
 from support.tools import load
 
-DOCS = Path(__file__).parents[1] / "docs"
+DOCS = Path(__file__).parents[1] / "docs" / "reference"
 references = load("references")
 
 

@@ -21,7 +21,7 @@ def test_no_release_has_this_version() -> None:
 
 
 def test_the_upgrade_guide_lists_every_release_and_this_version() -> None:
-    guide = (ROOT / "docs/upgrading.md").read_text()
+    guide = (ROOT / "docs/reference/upgrading.md").read_text()
     assert f"| {__version__}, this version | {NEWEST} |" in guide
     for release in RELEASES:
         assert f"| {release.version}, commit `{release.commit}` | {release.level} |" in guide

@@ -8,5 +8,5 @@ configuration or an ACL file.
 needs (`requirements`). Otherwise it returns a `Violation`, from which `messages` builds the error text.
 
 The package has no list of current users: `cluster.users` replicates that, and `features.users` changes it.
-The manual page is docs/users.md.
+The manual page is docs/reference/users.md.
 """

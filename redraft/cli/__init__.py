@@ -1,4 +1,4 @@
-"""The `redraft` command line tool (docs/cli.md).
+"""The `redraft` command line tool (docs/reference/cli.md).
 
 Start with `main`. It imports only the module of the requested subcommand, calls its `run`, and returns the exit status.
 A user error is raised as a `UserError`, which `main` prints without a traceback and without passwords.

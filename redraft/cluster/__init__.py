@@ -2,7 +2,7 @@
 
 The metadata says which nodes are members, which nodes hold each shard, and which shard owns each slot. Start with
 `table`, whose `ClusterMetadata` is one immutable version of it. Then read `changes` and `metadata_group`. The manual
-pages are docs/cluster.md and docs/sharding.md.
+pages are docs/reference/cluster.md and docs/reference/sharding.md.
 
 A change takes these steps:
 

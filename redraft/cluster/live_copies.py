@@ -1,4 +1,4 @@
-"""A cluster's role, lag and followers, as all monitoring shows them (docs/standby.md)."""
+"""A cluster's role, lag and followers, as all monitoring shows them (docs/reference/standby.md)."""
 
 from __future__ import annotations
 

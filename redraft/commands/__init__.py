@@ -32,7 +32,7 @@ arguments, and `context.Context` is what a handler can do. Some types have helpe
    * Otherwise give it the trait `not_in_redis`, and add it to `others` in `tests/sim/workloads/any_commands.py`.
      Draw its arguments from its group's generator, such as `list_commands.key`, so that it finds values of its type.
    * If it changes a collection, add it to `tests/support/large_commands.py`, for values that are stored in pages.
-4. Run `tools/references`, which rewrites `docs/commands.md` from the declarations.
+4. Run `tools/references`, which rewrites `docs/reference/commands.md` from the declarations.
 5. Run `tools/test`. For a write, also run `tests/features/standby/test_every_write.py -k NAME` and
    `tests/oracle/test_lagging_replicas.py -k GROUP`, which generate calls from its `syntax` and check its `effect`.
 
@@ -65,8 +65,8 @@ arguments, and `context.Context` is what a handler can do. Some types have helpe
   (`snapshots.py`).
 * A command whose keys are in several shards runs on copies of their values. `sharding/transactions/multikey/` has
   cheaper strategies for some commands.
-* An `admin` command is refused to anonymous clients at an isolated node (docs/users.md), unless it has the trait
-  `while_unconfirmed` or `shows_credentials`.
+* An `admin` command is refused to anonymous clients at an isolated node (docs/reference/users.md), unless it has the
+  trait `while_unconfirmed` or `shows_credentials`.
 * A command that inspects or controls the server must cover all processes at a shared port. Declare one node's share as
   a `node_operation`, and pass it to `context.gather` with a merge function (`node/sessions/gather.py`).
 

@@ -1,7 +1,7 @@
 """Unsupported commands of Redis, its modules and Valkey, with the reason given to clients.
 
 The error starts like Redis's unknown-command error, which client libraries use for feature detection.
-`tools/references` lists them in docs/commands.md.
+`tools/references` lists them in docs/reference/commands.md.
 """
 
 from __future__ import annotations

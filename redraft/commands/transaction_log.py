@@ -1,4 +1,4 @@
-"""Internal commands that record the steps of a cross-shard transaction (docs/commit-protocol.md)."""
+"""Internal commands that record the steps of a cross-shard transaction (docs/design/commit-protocol.md)."""
 
 from __future__ import annotations
 

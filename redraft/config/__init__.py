@@ -10,5 +10,5 @@ CONFIG SET changes all its options or none.
 
 `ignored_options` lists the Redis options that are accepted without effect, and `unknown_options` explains the rejected
 ones. `access_rules` reads `user` lines. `redaction` keeps passwords out of error messages. The manual page is
-docs/configuration.md.
+docs/reference/configuration.md.
 """

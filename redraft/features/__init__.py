@@ -6,7 +6,7 @@ A handler finds its feature's state in `node.features`. The core and `sharding` 
 `change_feed` only declare commands, so they have no `attach` module.
 
 Start with `assembly.node`, which shows the order in which the features attach and which others each one is given.
-`pubsub` is a small example of a complete feature. docs/extending.md says where new code goes.
+`pubsub` is a small example of a complete feature. docs/design/extending.md says where new code goes.
 
 | Package | Feature |
 |---|---|

@@ -13,5 +13,5 @@ directly needs the right to an equivalent command. `problems` turns errors into 
 | Probes and metrics | `health`, `exposition` |
 | The web pages | `pages`, with `overview`, `actions`, `plots` and `slot_map`; `rendering` fills the templates |
 
-The manual page is docs/web.md.
+The manual page is docs/reference/web.md.
 """

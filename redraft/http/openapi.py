@@ -120,7 +120,7 @@ PATHS: Json = {
         "Get version information", {"200": _response("redraft and Python versions.", _OBJECT)})},
     "/status": {"get": _operation("Get node, member and shard status", {"200": _response(
         "The current status.", _OBJECT)})},
-    "/metrics": {"get": _operation("Metrics for Prometheus", {"200": _response("See docs/metrics.md.", {
+    "/metrics": {"get": _operation("Metrics for Prometheus", {"200": _response("See docs/reference/metrics.md.", {
         **_TEXT, "application/openmetrics-text": {"schema": {"type": "string"}},
     })})},
     "/openapi.json": {"get": _operation("Get this API description", {"200": _response("OpenAPI 3.1.", _OBJECT)})},

@@ -1,4 +1,4 @@
-"""A cluster's role in replication to other servers (docs/replication-protocol.md).
+"""A cluster's role in replication to other servers (docs/design/replication-protocol.md).
 
 Every shard with slots has the same `ReplicationState`. It changes only by a compare-and-set in one transaction on all
 shards (REDRAFT APPLY), and a migration brings it to a shard that gets its first slots.

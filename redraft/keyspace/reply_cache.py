@@ -1,4 +1,4 @@
-"""The replies to recent requests of other nodes, for senders that have missed them (docs/exactly-once.md).
+"""The replies to recent requests of other nodes, for senders that have missed them (docs/design/exactly-once.md).
 
 A session sends a request only when it has the outcome of the previous one, so a record replaces its predecessor and
 needs no acknowledgement. Replicas may differ, since reads and reply limits do, but each keeps this invariant: a request

@@ -1,4 +1,4 @@
-"""A shard's replicated record of cross-shard transactions (docs/commit-protocol.md)."""
+"""A shard's replicated record of cross-shard transactions (docs/design/commit-protocol.md)."""
 
 from __future__ import annotations
 

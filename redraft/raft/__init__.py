@@ -3,8 +3,8 @@
 Each shard is one group, and the cluster metadata is another. The package does not interpret the commands in the log. It
 uses no sockets, files, threads or clocks, so the same state and input always give the same output.
 
-Start with `member`, whose `RaftNode` is one member of one group, and then read `ready`. docs/raft.md explains the
-algorithm as implemented here, and `tests/raft/scripts` has example runs with their output.
+Start with `member`, whose `RaftNode` is one member of one group, and then read `ready`. docs/design/raft.md explains
+the algorithm as implemented here, and `tests/raft/scripts` has example runs with their output.
 
 The caller, or *driver*, repeats these steps. In a node, that is `node.loop` and `node.ready.ready_loop`.
 

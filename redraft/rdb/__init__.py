@@ -17,5 +17,5 @@ Start with `contents`, and then read `payload` for a single value or `file` for 
 | Values with a format of their own | `stream`, `field_ttls`, `hash_templates`, `module_values` |
 | Other records | `functions`, `search_module` |
 
-docs/migrating.md describes import and export for users.
+docs/reference/migrating.md describes import and export for users.
 """

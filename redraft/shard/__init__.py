@@ -25,9 +25,9 @@ and rolls them back. The entry holds the effects, so no other replica runs the s
 | Execution | `executor`, `invocation`, `interceptors`; `cold_keys` predicts which values must be read from disk |
 | Scripts | `speculation`, `script_context`, `speculation_meter`, `effects` |
 | Time | `state_clock` for the timestamps of entries, `read_clock` for expiry in reads |
-| Replies that survive a leader (docs/exactly-once.md) | `plan_builder`, `reply_plans`, `reply_recording` |
-| Cross-shard transactions (docs/commit-protocol.md) | `transaction_entries`, `trial` |
-| Standbys and Redis replicas (docs/replication-protocol.md) | `source_effects`, `redis_effects`, `encoding_steps` |
+| Replies that survive a leader (docs/design/exactly-once.md) | `plan_builder`, `reply_plans`, `reply_recording` |
+| Cross-shard transactions (docs/design/commit-protocol.md) | `transaction_entries`, `trial` |
+| Live copies (docs/design/replication-protocol.md) | `source_effects`, `redis_effects`, `encoding_steps` |
 | Changed keys | `event_emitter`, `key_recorder`, `watch_record` |
 | Statistics | `error_counts`, `hot_keys`, `slot_figures` |
 

@@ -1,4 +1,4 @@
-"""What a node needs once its cluster has several shards, or changes its members (docs/sharding.md).
+"""What a node needs once its cluster has several shards, or changes its members (docs/reference/sharding.md).
 
 | Package | Job |
 |---|---|

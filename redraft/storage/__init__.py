@@ -5,7 +5,7 @@ its keyspace exactly as of one log index. A flush moves the image to a later ind
 be compacted. A restart loads the image and replays the rest of the log.
 
 Start with `directory`, which shows the files, and then read `log_store` and `image`. `server.persistence` connects them
-to a node. The manual pages are docs/disk.md and docs/recovery.md.
+to a node. The manual pages are docs/reference/disk.md and docs/reference/recovery.md.
 
 | Topic | Modules |
 |---|---|

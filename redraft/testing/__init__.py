@@ -1,4 +1,4 @@
-"""Real nodes and clusters for an application's tests (docs/testing-applications.md).
+"""Real nodes and clusters for an application's tests (docs/reference/testing-applications.md).
 
 The names exported here and the pytest plugin `redraft.testing.fixtures` are public. The other modules are internal,
 and also start the servers of redraft's own tests and tools.

@@ -8,8 +8,8 @@ Start with `value`, which states what every type must guarantee. Then read `set`
 
 Commands change a value in place. A flush encodes a frozen copy of it, so commands can continue meanwhile. A script's
 changes are rolled back through a copy or, for a large collection, through `change_tracking`. To save memory
-(docs/memory.md), a small collection can be held as its encoded record (`packed`). A large value of any type has a paged
-form (`values.paged`), of which only some pages need to be in memory.
+(docs/reference/memory.md), a small collection can be held as its encoded record (`packed`). A large value of any type
+has a paged form (`values.paged`), of which only some pages need to be in memory.
 
 | Type | Modules |
 |---|---|

@@ -67,7 +67,7 @@ def test_a_killed_leader_loses_nothing_that_was_acknowledged(cluster: RealCluste
 
 
 def test_the_documented_idempotent_write_is_applied_once(cluster: RealCluster, tmp_path: Path) -> None:
-    page = (Path(__file__).parents[2] / "docs" / "clients.md").read_text()
+    page = (Path(__file__).parents[2] / "docs" / "reference" / "clients.md").read_text()
     (tmp_path / "once.py").write_text("import" + page.partition("```python\nimport")[2].partition("```")[0])
     once = run_path(str(tmp_path / "once.py"))["once"]
     leader = cluster.leader()

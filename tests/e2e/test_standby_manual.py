@@ -1,4 +1,4 @@
-"""The commands of docs/standby.md, and the other tools at a standby, on real processes."""
+"""The commands of docs/reference/standby.md, and the other tools at a standby, on real processes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from support.real_cluster import RealCluster, insist
 
 pytestmark = pytest.mark.slow
 
-PAGE = (Path(__file__).parents[2] / "docs" / "standby.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs" / "reference" / "standby.md").read_text()
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from redraft import testing
 from redraft.testing import ports
 from redraft.testing.launcher import LoggedProcess, spawn, spawn_piped
 
-MANUAL = Path(__file__).parents[2] / "docs" / "testing-applications.md"
+MANUAL = Path(__file__).parents[2] / "docs" / "reference" / "testing-applications.md"
 FAILOVER, FIXTURE = re.findall(r"```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)
 CLUSTER_TEST = """
 @pytest.mark.parametrize("redraft_options", [{"size": 1, "requirepass": "a b", "initial_shards": 2}])

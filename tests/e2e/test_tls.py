@@ -93,7 +93,7 @@ def test_client_certificates_are_verified_as_configured(
 @pytest.mark.slow
 def test_the_documented_certificates_work_with_the_cli(tmp_path: Path) -> None:
     """Python 3.13 refused them."""
-    page = (Path(__file__).parents[2] / "docs" / "tls.md").read_text()
+    page = (Path(__file__).parents[2] / "docs" / "reference" / "tls.md").read_text()
     commands = [line.removeprefix("$ ") for line in page.splitlines() if line.startswith("$ openssl")]
     subprocess.run(["sh", "-ec", "\n".join(commands)], cwd=tmp_path, check=True, capture_output=True)
     certificate, key, ca = (str(tmp_path / name) for name in ("node.crt", "node.key", "ca.crt"))

@@ -1,4 +1,4 @@
-"""Commands follow the request paths described in docs/architecture.md and docs/request-paths.md."""
+"""Commands follow the request paths described in docs/architecture.md and docs/design/request-paths.md."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ from support.fleet import Fleet, say
 from support.shards import fleet_of_four, know_each_other
 
 DOCS = Path(__file__).parents[2] / "docs"
-PAGES = "\n".join((DOCS / f"{name}.md").read_text() for name in ("architecture", "request-paths", "extending"))
+PAGES = "\n".join(
+    (DOCS / f"{name}.md").read_text() for name in ("architecture", "design/request-paths", "design/extending")
+)
 REQUEST_PATHS = {
     "A SET at the leader": (1, "SET k v", b"OK"),
     "A GET at the leader": (1, "GET k", b"v"),

@@ -24,7 +24,7 @@ from support.real_cluster import eventually
 from support.releases import RELEASES, server_program
 
 SWITCH = "switch its clients to the target"
-MANUAL = Path(__file__).parents[2] / "docs" / "migrating.md"
+MANUAL = Path(__file__).parents[2] / "docs" / "reference" / "migrating.md"
 
 
 def abort() -> None:

@@ -17,7 +17,7 @@ from support.releases import server_program
 
 pytestmark = pytest.mark.slow
 
-MANUAL = Path(__file__).parents[2] / "docs" / "migrating.md"
+MANUAL = Path(__file__).parents[2] / "docs" / "reference" / "migrating.md"
 SECONDS = 40
 WRITES = """SET @s v EX 1000 | INCRBYFLOAT @f 0.1 | SETBIT @b 99 1 | RPUSH @l a b c | LMOVE @l @m LEFT RIGHT
     | SADD @t a b c d e | SPOP @t 2 | SUNIONSTORE @u @t | ZADD @z 1 a 2 b | ZPOPMIN @z | HSET @h a 1 b 2 | EXPIRE @h 900

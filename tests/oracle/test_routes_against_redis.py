@@ -62,7 +62,7 @@ XREAD BLOCK 1 STREAMS x none $ $ | XREADGROUP GROUP g c BLOCK 1 STREAMS x none >
 DBSIZE | KEYS none | DEL a b none | MSET a 1 b | ECHO a | TIME | SELECT 0 | SELECT 99
 """
 FEWER_KEYMISSES = {b"xread", b"sort", b"sort_ro"}
-"""See docs/pubsub.md."""
+"""See docs/reference/pubsub.md."""
 UNPREDICTABLE = {b"spop", b"select", b"object"}
 """SPOP changes a set at random, a script's SELECT ends with it, and encodings are compared elsewhere."""
 
@@ -197,7 +197,7 @@ def test_the_calls_of_redis_8_10_mean_the_same_at_every_node(layout: str, route:
     groups, expected = _newest_calls(route)
     for calls, ours, single in zip(groups, observe_fleet(*cluster(layout), route, groups), expected, strict=True):
         assert (ours.replies, ours.events, ours.counts) == (single.replies, single.events, single.counts), calls
-        if all(call[0].lower() != b"xreadgroup" for call in calls):  # see docs/compatibility.md
+        if all(call[0].lower() != b"xreadgroup" for call in calls):  # see docs/reference/compatibility.md
             assert ours.lookups == single.lookups, calls
 
 
@@ -229,7 +229,7 @@ def test_a_successful_call_looks_up_the_same_keys_as_in_redis(redis8: RedisServe
     report = []
     for [call], ours, theirs in zip(groups, *observed, strict=True):
         is_conditional_set = call[0].lower() == b"set" and CONDITIONS & {*map(bytes.lower, call)}
-        if not (isinstance(theirs.replies[0], ReplyError) or is_conditional_set):  # see docs/compatibility.md
+        if not (isinstance(theirs.replies[0], ReplyError) or is_conditional_set):  # see docs/reference/compatibility.md
             found = _differences(str(call), ours.lookups, theirs.lookups)
             report += [each for each in found if "keymiss" not in each or call[0].lower() not in FEWER_KEYMISSES]
     if report:

@@ -21,7 +21,7 @@ ENDS |= {f"{kind}{what}" for kind in ("", "p", "s") for what in ("subscribe", "u
 """Commands that close a connection, stop the server, give no or several replies, conflict with a running operation, or
 are forbidden in MULTI."""
 OTHERWISE = {"asking", "readonly", "readwrite", "cluster", "debug"}
-"""Commands that standalone Redis rejects or implements differently; see docs/commands.md."""
+"""Commands that standalone Redis rejects or implements differently; see docs/reference/commands.md."""
 ARGUMENTS: list[Command] = [
     *((b"x",) * count for count in range(8)),
     *((word,) * count for count in (1, 2, 3, 5) for word in (b"1", b"-1", b"")),

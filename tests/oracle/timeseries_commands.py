@@ -1,7 +1,7 @@
 """Random time series commands, and what to ignore when their replies are compared with Redis's.
 
 Keys whose names begin with `w` never get NaN, and only they are asked for TWA, which treats NaN differently in Redis
-(docs/time-series.md). TWA is not combined with a filter, for which Redis 8.8.0 may crash.
+(docs/reference/time-series.md). TWA is not combined with a filter, for which Redis 8.8.0 may crash.
 """
 
 from __future__ import annotations

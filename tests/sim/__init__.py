@@ -2,7 +2,7 @@
 
 Everything above the sockets is production code: sessions, routing, ticks, Raft, keyspace, commands and the metadata
 group. The layers below are simulated and may misbehave as real hardware can. An event queue drives the run: the same
-seed produces the same events, byte for byte. Start at `runs.run`; docs/testing.md describes the use.
+seed produces the same events, byte for byte. Start at `runs.run`; docs/design/testing.md describes the use.
 
 * `machines`: clocks, disks, the network, and the process that drives a real node on them.
 * `runs`: assembles a cluster from a seed, runs it and reports the outcome.

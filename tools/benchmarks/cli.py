@@ -9,7 +9,7 @@ from in_venv import enter
 
 SUBCOMMANDS = {
     "node": "single-node throughput compared with Redis; memory and restart time (default)",
-    "report": "every table and plot of docs/performance.md, and the README's headline figures",
+    "report": "every table and plot of docs/reference/performance.md, and the README's headline figures",
     "sustained": "SET and GET rates with flushes included, compared with Redis, Kvrocks and etcd",
     "mixes": "application mixes and redis-benchmark compared with Redis, Valkey and Kvrocks: throughput, CPU, latency",
     "job-queue": "CPU per BullMQ job, compared with Redis, Valkey and Kvrocks",

@@ -1,4 +1,4 @@
-/* Conventions of all models (docs/commit-model.md).
+/* Conventions of all models (docs/design/commit-model.md).
  *
  * A BUG_ macro removes one rule. A REACH_ macro asserts that a state never occurs, to show that it does.
  * tools/model-check defines each of them as 0 or 1. Sets are bit masks.

@@ -1,4 +1,4 @@
-"""`redraft standby`: keep a live copy in another cluster, and fail over to it (docs/standby.md).
+"""`redraft standby`: keep a live copy in another cluster, and fail over to it (docs/reference/standby.md).
 
 Exit status: 0 success; 1 failure, or for `status` a problem; 2 usage error; 3 no node is reachable; 4 a cluster
 rejected the request; 5 the outcome is unknown.

@@ -4,6 +4,6 @@ Start with `procedures`. Each procedure is a sequence of commands to the two clu
 state, so an interrupted procedure can be run again. `lost_writes` reads the writes that an old source has and its
 promoted standby lacks.
 
-The nodes copy the data themselves (`features.standby`). See docs/standby.md for the use of these procedures, and
-docs/replication-protocol.md for the protocol.
+The nodes copy the data themselves (`features.standby`). See docs/reference/standby.md for the use of these procedures,
+and docs/design/replication-protocol.md for the protocol.
 """

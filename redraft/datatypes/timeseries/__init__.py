@@ -1,4 +1,4 @@
-"""Time series, as in the RedisTimeSeries module of Redis 8.8 (docs/time-series.md).
+"""Time series, as in the RedisTimeSeries module of Redis 8.8 (docs/reference/time-series.md).
 
 | Modules | Job |
 |---|---|

@@ -7,7 +7,7 @@ the command that you are looking for.
 | Module | Commands |
 |---|---|
 | `server` | TIME, SAVE, BGSAVE, SHUTDOWN, ROLE, MONITOR and other commands about the server |
-| `config` | CONFIG, and REDRAFT CONFIGURE and UNCONFIGURE for the shared settings (docs/configuration.md) |
+| `config` | CONFIG, and REDRAFT CONFIGURE and UNCONFIGURE for the shared settings (docs/reference/configuration.md) |
 | `debug` | The DEBUG subcommands that test suites use |
 | `gateway` | REDRAFT GATEWAY, which describes the cluster to a starting gateway |
 | `sentinel_port` | The commands of `sentinel-port`, which has a command table of its own |

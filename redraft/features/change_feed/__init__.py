@@ -1,4 +1,4 @@
-"""Lets clients read the Raft logs: for the change feed, and for backups (docs/backup.md).
+"""Lets clients read the Raft logs: for the change feed, and for backups (docs/reference/backup.md).
 
 An application calls REDRAFT CHANGES for a shard's committed writes, in log order and with their log indexes. The client
 keeps its own position, so it can continue at any node that has a replica of the shard. If that node has compacted the

@@ -1,4 +1,4 @@
-"""Gateways: nodes that serve clients but hold no replica and no vote (docs/gateway.md).
+"""Gateways: nodes that serve clients but hold no replica and no vote (docs/reference/gateway.md).
 
 An application connects to a gateway as to a single Redis, and keeps that connection when a member fails. The gateway
 runs the same core as a member, and sends commands to the shards' leaders through `node.forwarding`. This package has

@@ -1,4 +1,4 @@
-"""Reports on a node and its cluster: INFO, metrics, readiness and the web page's data (docs/monitoring.md).
+"""Reports on a node and its cluster: INFO, metrics, readiness and the web page's data (docs/reference/monitoring.md).
 
 The core does the counting (`node.stats`). This package reads those counters and the node's state when somebody asks,
 and formats them. For a report on the cluster, the node that was asked queries its peers. Each peer reads only its own
@@ -11,7 +11,7 @@ Start with `commands.info` for the figures of one node, or with `cluster_view` f
 | `commands` | INFO, MEMORY, SLOWLOG, LATENCY, HOTKEYS, and REDRAFT STATUS and similar subcommands |
 | `info_sections` | The INFO sections that Redis does not have |
 | `info_merge` | Combines the INFO fields of the processes behind a shared port |
-| `metrics` | The Prometheus metrics (docs/metrics.md) |
+| `metrics` | The Prometheus metrics (docs/reference/metrics.md) |
 | `readiness` | Whether the node should receive clients, for `/readyz` |
 | `cluster_view` | Gathers a report from every reachable node |
 | `history`, `cluster_activity` | Sample a node's statistics, and gather all nodes' samples for the web page's charts |

@@ -1,8 +1,8 @@
 """Prometheus metrics: the statistics of INFO and REDRAFT under Prometheus naming conventions.
 
-Each metric is declared once, with its reader; a test checks docs/metrics.md against the declarations. No metric is
-labelled by key or client, which bounds cardinality. Per-shard metrics are read in chunks, so that
-scraping a thousand shards does not block clients.
+Each metric is declared once, with its reader; a test checks docs/reference/metrics.md against the declarations. No
+metric is labelled by key or client, which bounds cardinality. Per-shard metrics are read in chunks, so that scraping a
+thousand shards does not block clients.
 """
 
 from __future__ import annotations

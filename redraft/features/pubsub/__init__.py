@@ -1,4 +1,4 @@
-"""Pub/Sub and keyspace events (docs/pubsub.md).
+"""Pub/Sub and keyspace events (docs/reference/pubsub.md).
 
 A client may subscribe at any node, and gets the messages that are published at every node. A message bypasses the log:
 its node sends it to all peers, and each delivers it to its own subscribers. Delivery is therefore at most once. The

@@ -1,4 +1,4 @@
-"""Secondary indexes on hashes and JSON documents, and the FT commands (docs/search.md).
+"""Secondary indexes on hashes and JSON documents, and the FT commands (docs/reference/search.md).
 
 Only index definitions are replicated, by `logged_commands`. Each replica derives the contents from its keys.
 

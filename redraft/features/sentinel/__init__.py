@@ -1,4 +1,4 @@
-"""Discovery and failover for clients that are configured for Redis Sentinel (docs/sentinel.md).
+"""Discovery and failover for clients that are configured for Redis Sentinel (docs/reference/sentinel.md).
 
 Every node answers as a Sentinel. It describes the cluster as one master with replicas, although any node could serve
 any command. The master is the leader of the first available shard, so all nodes name the same one. Raft does the

@@ -1,7 +1,7 @@
-"""Live copies of a cluster: standby clusters (docs/standby.md), and Redis replicas (docs/migrating.md).
+"""Live copies of a cluster: standbys (docs/reference/standby.md) and Redis replicas (docs/reference/migrating.md).
 
 A *follower* is a standby or a Redis replica, and its *source* is the cluster that it copies. This package has both
-sides. Copying is asynchronous: no write waits for a follower. docs/replication-protocol.md has the design.
+sides. Copying is asynchronous: no write waits for a follower. docs/design/replication-protocol.md has the design.
 
 1. Each replica of the source records the *effects* of the entries that it applies, such as the member that SPOP chose.
 2. The node that serves a follower fetches the effects of all shards, and merges them into one stream of batches. Each

@@ -1,4 +1,4 @@
-"""Client-side caching: tells a client when a key that it has read changes (docs/client-side-caching.md).
+"""Client-side caching: tells a client when a key that it has read changes (docs/reference/client-side-caching.md).
 
 All tracking state is at the client's node, whichever node executes the reads. While that node has tracking clients, it
 follows the changed keys of every shard through `features.feeds`. Start with `service`, which builds the components, and

@@ -1,4 +1,4 @@
-"""Replicates ACL users, so that a change at one node applies at all nodes (docs/users.md).
+"""Replicates ACL users, so that a change at one node applies at all nodes (docs/reference/users.md).
 
 The package `acl` defines users and checks permissions. This package decides which users are in effect on a node, and
 changes them. They are stored in the log of the metadata group. Start with `service`, which builds the components, and

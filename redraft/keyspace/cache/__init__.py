@@ -13,7 +13,7 @@ reply or a digest. A lookup makes a value live, and it stays the same object unt
 
 Design:
 
-* The value cache is invisible. A value is live, packed or cold (docs/memory.md) (`keyspace.cache`), independently on
-  each replica. Only a flushed value goes cold, and only between commands. `Database.get` makes a value live; code that
-  needs just a key's existence, type, size or record uses the methods that leave the cache alone.
+* The value cache is invisible. A value is live, packed or cold (docs/reference/memory.md) (`keyspace.cache`),
+  independently on each replica. Only a flushed value goes cold, and only between commands. `Database.get` makes a value
+  live; code that needs just a key's existence, type, size or record uses the methods that leave the cache alone.
 """

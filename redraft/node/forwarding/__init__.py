@@ -6,7 +6,7 @@ which combines the calls of several clients. At the leader, `request_handler` ru
 
 The client's node learns that a leader is lost from a closed link (`Forwarder.on_lost`) or from Raft, when an election
 begins or another leader announces itself (`Forwarder.on_leader_lost`). A write is then in one of these states;
-docs/request-paths.md lists the calls, and docs/exactly-once.md has the protocol.
+docs/design/request-paths.md lists the calls, and docs/design/exactly-once.md has the protocol.
 
 * Not sent yet: the `forwarder` holds it until there is a new leader.
 * At a former leader that is alive, and in no log: that node refuses it (`request_handler`) or returns it (`retry`), and

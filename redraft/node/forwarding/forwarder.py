@@ -13,11 +13,11 @@ over one connection, so commands for healthy shards would wait behind them. `all
 While a long script blocks the leader, or enough voters to prevent a quorum, held requests get BUSY. SCRIPT KILL and
 FUNCTION KILL go to the node running the script, even if it leads no shard.
 
-Writes execute exactly once (docs/exactly-once.md). If the link or the leader is lost before the reply, a read-only
-request is retried. For one with writes, the leader is asked which calls were executed (`outcome_inquiries`), and the
-others are retried; below feature level 26 it fails with an unknown outcome. A former leader refuses a request before
-executing any of it, so that is retried too. A blocking command is sent alone, with a random token that identifies its
-outcome in the log (`blocking`).
+Writes execute exactly once (docs/design/exactly-once.md). If the link or the leader is lost before the reply, a
+read-only request is retried. For one with writes, the leader is asked which calls were executed (`outcome_inquiries`),
+and the others are retried; below feature level 26 it fails with an unknown outcome. A former leader refuses a request
+before executing any of it, so that is retried too. A blocking command is sent alone, with a random token that
+identifies its outcome in the log (`blocking`).
 
 Invariants: a session has at most one request and is blocked meanwhile. A request is in flight only while links exist in
 both directions, so a lost message is always signalled by a link closing (`on_lost`). A change of leader also ends the

@@ -1,4 +1,4 @@
-"""Asks a shard's leader for the outcome of a request whose answer was lost (docs/exactly-once.md)."""
+"""Asks a shard's leader for the outcome of a request whose answer was lost (docs/design/exactly-once.md)."""
 
 from __future__ import annotations
 

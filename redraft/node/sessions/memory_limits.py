@@ -1,4 +1,4 @@
-"""The node-wide limits on what requests may allocate, derived from the memory that is left (docs/limits.md)."""
+"""The node-wide limits on what requests may allocate, given the memory that is left (docs/reference/limits.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The leader's state for a forwarded request whose replies are recorded (docs/exactly-once.md).
+"""The leader's state for a forwarded request whose replies are recorded (docs/design/exactly-once.md).
 
 Such a request writes only in the shard and the term that it was sent to. Calls that cannot run there are returned.
 """

@@ -1,4 +1,4 @@
-"""The messages of the cross-shard commit protocol (docs/commit-protocol.md)."""
+"""The messages of the cross-shard commit protocol (docs/design/commit-protocol.md)."""
 
 from __future__ import annotations
 

@@ -8,6 +8,6 @@ same port as clients. All sockets are non-blocking, and a TLS socket has the int
 |---|---|
 | Slow, idle and disconnected clients | `backpressure`, `idle_clients`, `departed_clients` |
 | Links between nodes | `peer_sockets`, `gateway_sockets`, `relay_sockets`, `reserved_connections` |
-| TLS (docs/tls.md) | `tls`, `tls_handshakes`, `certificates` |
+| TLS (docs/reference/tls.md) | `tls`, `tls_handshakes`, `certificates` |
 | Outbound connections of trio tasks | `stream`, `resp_client` |
 """

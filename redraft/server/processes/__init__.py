@@ -1,4 +1,4 @@
-"""Runs several nodes on one machine, for `redraft local` and `redraft server --processes` (docs/deployment.md).
+"""Runs several nodes on one machine, for `redraft local` and `--processes` (docs/reference/deployment.md).
 
 Start with `local_cluster`, the parent that starts, watches and stops one child process per node. `supervisor_lock`
 gives the directory to one parent at a time. `parent_pipe` stops the children if the parent dies.

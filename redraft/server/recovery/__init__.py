@@ -1,4 +1,4 @@
-"""Offline recovery, repair and restore of a data directory (docs/recovery.md, docs/backup.md).
+"""Offline recovery, repair and restore of a data directory (docs/reference/recovery.md, docs/reference/backup.md).
 
 | Command | Situation | Module |
 |---|---|---|

@@ -1,4 +1,4 @@
-"""The HTTP port: serves the application in `redraft.http`, and connects it to the node (docs/web.md).
+"""The HTTP port: serves the application in `redraft.http`, and connects it to the node (docs/reference/web.md).
 
 Start with `listener`, which accepts connections and serves them with hypercorn on the node's trio loop. It limits them,
 so that HTTP cannot slow down the Redis port. The application reaches the node through `node_view`. Its commands run on

@@ -2,7 +2,8 @@
 
 `sharding.attach` imports these modules, which declares their commands. They keep no state. A command that changes the
 cluster checks its arguments, and leaves the work to `sharding.placement` or `sharding.migration`. Start with `cluster`
-for what clients see, or with `membership` for a change. See docs/cluster.md and docs/sharding.md for their use.
+for what clients see, or with `membership` for a change. See docs/reference/cluster.md and docs/reference/sharding.md
+for their use.
 
 | Module | Commands |
 |---|---|

@@ -10,7 +10,7 @@ Such a request is an *operation*. The client's node is its *coordinator*, and th
 
 There is no log of decisions. If the coordinator is lost, the participants ask each other for their votes.
 
-Read docs/commit-protocol.md first: it has an example, the rules, and where each is implemented. Then read
+Read docs/design/commit-protocol.md first: it has an example, the rules, and where each is implemented. Then read
 `operation.py`, `Attempt.steps` in `commit/attempt.py`, and `participant/participant.py`.
 
 | Where | Job |

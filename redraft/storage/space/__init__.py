@@ -1,4 +1,4 @@
-"""Keeps RocksDB within the free space of its disk (docs/disk.md).
+"""Keeps RocksDB within the free space of its disk (docs/reference/disk.md).
 
 A compaction writes its output before it deletes its input, so freeing space takes space. Start with `compactions`,
 which allows a compaction only while its output is certain to fit. It gets the free space from `disk`, and the space

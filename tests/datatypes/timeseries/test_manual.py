@@ -1,4 +1,4 @@
-"""docs/time-series.md shows real replies."""
+"""docs/reference/time-series.md shows real replies."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 from support.world import World
 
-PAGE = (Path(__file__).parents[3] / "docs" / "time-series.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs" / "reference" / "time-series.md").read_text()
 
 
 def leaves(reply):

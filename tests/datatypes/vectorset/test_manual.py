@@ -1,4 +1,4 @@
-"""docs/vector-sets.md shows real replies, and names every command of vector sets."""
+"""docs/reference/vector-sets.md shows real replies, and names every command of vector sets."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 from redraft.datatypes.all import TABLE
 from support.shell import Shell
 
-PAGE = (Path(__file__).parents[3] / "docs" / "vector-sets.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs" / "reference" / "vector-sets.md").read_text()
 
 
 def test_the_example_has_these_replies():

@@ -1,4 +1,4 @@
-"""Seeded bugs for exactly-once writes (docs/exactly-once.md)."""
+"""Seeded bugs for exactly-once writes (docs/design/exactly-once.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Seeded bugs for the rules of key locks (docs/commit-protocol.md). Each has a scenario in `sim.scenarios`."""
+"""Seeded bugs for the rules of key locks (docs/design/commit-protocol.md). Each has a scenario in `sim.scenarios`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Seeded bugs for the rules of the cross-shard commit protocol (docs/commit-protocol.md)."""
+"""Seeded bugs for the rules of the cross-shard commit protocol (docs/design/commit-protocol.md)."""
 
 from __future__ import annotations
 

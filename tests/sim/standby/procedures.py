@@ -1,4 +1,4 @@
-"""An operator who sets up the standby, and then performs one procedure of docs/standby.md after another.
+"""An operator who sets up the standby, and then performs one procedure of docs/reference/standby.md after another.
 
 Faults continue meanwhile. If a step takes long they are suspended, and it must then finish.
 """
@@ -266,7 +266,7 @@ def _differing(source: Contents, copy: Contents, prefix: bytes) -> list[Any]:
 
 
 def _as_in_redis(contents: Contents) -> Contents:
-    """The contents with the deadlines of hash fields capped, as Redis's formats require (docs/migrating.md)."""
+    """The contents with the deadlines of hash fields capped for Redis's formats (docs/reference/migrating.md)."""
 
     def capped(member: Any) -> Any:
         match member:

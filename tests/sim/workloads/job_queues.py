@@ -148,7 +148,7 @@ class JobQueues(ContinuousWorkload):
 
     @staticmethod
     def _bound_ms(settings: Any) -> int:
-        """The bound that docs/guarantees.md states."""
+        """The bound that docs/reference/guarantees.md states."""
         return max(2 * settings.election_timeout, 1000)
 
 

@@ -1,4 +1,4 @@
-"""Measure and write every table and plot of docs/performance.md, and the headline figures of README.md.
+"""Measure and write every table and plot of docs/reference/performance.md, and the headline figures of README.md.
 
 Run it on an idle machine. Data goes to $TMPDIR, which selects the disk. Each section saves its results and logs in
 build/figures, and then replaces the text between `<!-- figures: SECTION -->` and `<!-- end -->`. A command that fails

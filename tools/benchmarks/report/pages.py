@@ -11,7 +11,8 @@ from typing import Any
 from benchmarks.report import tables
 from benchmarks.report.sections import SECTIONS
 
-PAGE, README, RESULTS = "docs/performance.md", "README.md", "build/figures"
+PAGE, README, RESULTS = "docs/reference/performance.md", "README.md", "build/figures"
+PICTURES = "docs/pictures"
 BLOCK = re.compile(r"<!-- figures: ([\w-]+) -->\n(?:(?!<!-- figures:).)*?<!-- end -->", re.DOTALL)
 HEADLINE_SECTION, QUEUE_SECTION = "throughput", "job-queue"
 
@@ -49,9 +50,10 @@ class Pages:
         section, record, page = SECTIONS[name], self._load(name), self._root / PAGE
         parts = [section.table(*record["results"])]
         if section.plot:
-            picture = page.parent / "pictures" / f"{name}.svg"
+            picture = self._root / PICTURES / f"{name}.svg"
             picture.parent.mkdir(exist_ok=True)
-            parts.insert(0, f"![{section.plot(picture, *record['results'])}]({picture.relative_to(page.parent)})")
+            link = picture.relative_to(page.parent, walk_up=True)
+            parts.insert(0, f"![{section.plot(picture, *record['results'])}]({link})")
         parts.append(", ".join(f"`tools/{command}`" for command in record["commands"]))
         write_block(page, name, "\n\n".join(parts))
         write_block(page, "machine", self._machines())

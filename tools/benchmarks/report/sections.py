@@ -1,4 +1,4 @@
-"""The blocks of docs/performance.md, and the commands that measure each."""
+"""The blocks of docs/reference/performance.md, and the commands that measure each."""
 
 from __future__ import annotations
 

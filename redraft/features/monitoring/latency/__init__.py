@@ -1,4 +1,4 @@
-"""Divides the latency of a request into stages: locks, fsync, replication and other (docs/monitoring.md).
+"""Divides the latency of a request into stages: locks, fsync, replication and other (docs/reference/monitoring.md).
 
 `node.stats.request_tracer` chooses the requests to time. This package finds out what they are waiting for. It only
 inspects the node's state, at the points where a wait can begin. Requests that are not timed pay nothing for it.

@@ -1,4 +1,4 @@
-"""Makes this cluster follow another one, and exchanges roles with it (docs/standby.md).
+"""Makes this cluster follow another one, and exchanges roles with it (docs/reference/standby.md).
 
 An operator's command changes the replication state (`requests`). The `driver` does the work that this state calls for,
 at the leader of the first shard with slots, and starts it again after an error. Batches and changes of role are

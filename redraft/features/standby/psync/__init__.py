@@ -1,4 +1,4 @@
-"""Sends the outgoing stream in Redis's replication protocol, to Redis, Valkey and migration tools (docs/migrating.md).
+"""Sends the outgoing stream to Redis, Valkey and migration tools, in their protocol (docs/reference/migrating.md).
 
 1. `handshake` keeps what the client announces with REPLCONF, which decides what it can be sent.
 2. `replicas` answers its SYNC or PSYNC, with a continuation, a full copy or an error.

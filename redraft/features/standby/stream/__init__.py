@@ -1,4 +1,4 @@
-"""The outgoing stream: the effects of all shards in one order, for followers (docs/replication-protocol.md).
+"""The outgoing stream: the effects of all shards in one order, for followers (docs/design/replication-protocol.md).
 
 1. `recording` turns each entry that a replica applies into a record (`records`).
 2. `effect_log` keeps the most recent records. No write waits for its files.

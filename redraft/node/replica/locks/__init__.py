@@ -1,7 +1,7 @@
 """The key locks of one shard. They keep cross-shard transactions apart from each other and from ordinary commands.
 
-A transaction locks its keys at each shard's leader before it prepares (docs/commit-protocol.md). This package decides
-who gets which keys, and when. It sends no messages: `sharding/transactions/participant/branches.py` queues the
+A transaction locks its keys at each shard's leader before it prepares (docs/design/commit-protocol.md). This package
+decides who gets which keys, and when. It sends no messages: `sharding/transactions/participant/branches.py` queues the
 coordinators' requests here, and `node/replica/access/lock_gate.py` queues the ordinary commands that meet a lock. Which
 locks a coordinator asks for or gives up is decided in `sharding/transactions/commit/lock_set.py`.
 

@@ -1,4 +1,4 @@
-"""docs/search.md shows real replies, and names every search command."""
+"""docs/reference/search.md shows real replies, and names every search command."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from redraft.assembly.commands import TABLE
 from support.search import Caller, search_fleet
 
-PAGE = (Path(__file__).parents[4] / "docs" / "search.md").read_text()
+PAGE = (Path(__file__).parents[4] / "docs" / "reference" / "search.md").read_text()
 
 
 def shown(reply) -> str:
