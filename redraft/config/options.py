@@ -189,11 +189,11 @@ _EFFECTIVE = (
          "Maximum number of keys that a node tracks for client-side caching; 0 for no limit. Beyond it, the least "
          "recently read keys are invalidated."),
     _row(CLIENTS, "client-query-buffer-limit", Memory(1 << 20), "1gb",
-         "Disconnect a client whose incomplete request exceeds this size."),
+         "Disconnect a client whose unprocessed input, including its MULTI queue, exceeds this size."),
     _row(CLIENTS, "client-output-buffer-limit", OutputLimitsType(),
          ("normal", "0", "0", "0", "replica", "256mb", "64mb", "60", "pubsub", "32mb", "8mb", "60"),
          "Disconnect clients that read replies too slowly. Arguments: class, hard limit, soft limit, and seconds "
-         "allowed above the soft limit; 0 means no limit. Classes: normal, pubsub, replica (unused)."),
+         "allowed above the soft limit; 0 means no limit. Classes: normal, pubsub, and replica for Redis replicas."),
     _row(CLIENTS, "enable-debug-command", OptionalEnum(("no", "yes", "local"), "yes"), "",
          "Which clients may call DEBUG: all (yes), those on this machine (local), or none (no, recommended in "
          "production). Unset is like yes, except that DEBUG SET-DISABLE-DENY-SCRIPTS is refused.",
@@ -286,7 +286,7 @@ _EFFECTIVE = (
          "Number of flushed log entries to retain so that lagging followers can catch up."),
     _row(IMAGE, "log-retain-bytes", _SIZE, "256mb",
          "Maximum size of retained log entries, across all shards of the node, capped at 1/8 of the free disk "
-         "space. 0 retains none."),
+         "space. 0 retains none. With flush-log-bytes, it also bounds the writes kept for a standby or Redis replica."),
     _row(IMAGE, "scrub-rate", _SIZE, "4mb",
          "Bytes per second that the background scrub may read to find corrupt images and logs. 0 turns it off."),
     _row(IMAGE, "scrub-interval", _COUNT, "3600",
@@ -311,8 +311,8 @@ _EFFECTIVE = (
          is_fixed=True),
     _row(RAFT, "initial-cluster", _TEXT, "",
          "Members of a new cluster, as a comma-separated list of ID=HOST:PORT. Use the same list on every member; "
-         "the cluster bootstraps once all have connected. Empty runs a single node. The addresses are read again at "
-         "every start.",
+         "the cluster bootstraps once all have connected. The usual way is bootstrap and join instead. The addresses "
+         "are read again at every start.",
          is_fixed=True),
     _row(RAFT, "initial-shards", Int(1, MAX_SHARDS), "1",
          "Number of shards in a new cluster. Slots are divided evenly. Use the same value on all initial members. "
@@ -323,7 +323,7 @@ _EFFECTIVE = (
          "database stays in one shard, and so does one that every node holds, unless it saturates its leader."),
     _row(RAFT, "auto-split", _SIZE, "0",
          "Split a shard when its keys exceed this size; 0 disables it. Half of the slots migrate to a new shard. "
-         "The shard leader's value applies."),
+         "The shard leader's value applies. Most clusters need only auto-spread."),
     _row(RAFT, "auto-split-load", Int(0, LONG_MAX), "0",
          "Split a shard that exceeds this many commands per second for 600 heartbeat intervals (30 seconds by "
          "default); 0 disables it. The split divides the load in half, and is skipped if one slot causes most of it."),
@@ -334,9 +334,10 @@ _EFFECTIVE = (
          "Shorten move-rest, down to a fifteenth, while the node has idle time and chunks commit quickly. "
          "Lengthen it up to four times while the node is saturated or commits slow down."),
     _row(RAFT, "replicas", IntOrAuto(1, 9, word="all"), "3",
-         "Replicas per shard, capped by the number of nodes; all keeps one on every node. As an option it applies "
-         "only to a new cluster, and without recommended only to one with several shards; others start with all. "
-         "Use the same value on all initial members. CONFIG SET changes it for the whole cluster, permanently.",
+         "Replicas per shard in a new cluster that has recommended or several shards. Any other new cluster ignores "
+         "this option and starts with all, which keeps a replica on every node. Three replicas survive one failure "
+         "and five survive two, given as many nodes. Use the same value on all initial members. Later, redraft "
+         "config set replicas or CONFIG SET changes it for the whole cluster, permanently.",
          is_fixed=True),
     _row(RAFT, "auto-rebalance", BoolFlag(), "yes",
          "Automatically balance replicas across nodes and replace those of failed nodes. The metadata leader's "
@@ -401,7 +402,8 @@ _EFFECTIVE = (
     _row(RAFT, "node-stall-timeout", Int(1000, 3_600_000), "30000",
          "Milliseconds a node may stall on a long command or slow disk before peers consider it failed. A separate "
          "process sends keepalives during the stall. A crashed node is still detected after election-timeout. No "
-         "single wait of a non-blocking request exceeds this by more than 20 seconds."),
+         "single wait of a non-blocking request exceeds this by more than 20 seconds, or by 20 election timeouts if "
+         "that is longer."),
     _row(RAFT, "peer-relay", _YES_NO, "yes",
          "Reach a peer through a third member while the direct link is broken, and relay such links for others.",
          is_fixed=True),
@@ -465,9 +467,9 @@ _EFFECTIVE = (
          "failed only if all do. The other shards serve commands either way, but some clients (ioredis) refuse to "
          "connect to a failed cluster."),
     _row(RAFT, "on-unknown-outcome", Enum(("error", "close")), "error",
-         "What to do when the leader is lost before a command is answered. error: reply -UNKNOWN, -UNBLOCKED or "
-         "-CLUSTERDOWN, which describe the possible outcomes. close: close the connection, as a Redis failure "
-         "would, for libraries that do not handle these errors."),
+         "What to do when a command finds no leader in time, or its outcome stays unknown. An ordinary failover is "
+         "only a pause. error: reply -UNKNOWN, -UNBLOCKED or -CLUSTERDOWN, which describe the possible outcomes. "
+         "close: close the connection, as a Redis failure would, for libraries that do not handle these errors."),
     _row(RAFT, "once-window", Int(1, 100_000_000), "3600",
          "Seconds for which REDRAFT ONCE keeps a write's reply to deduplicate retries."),
     _row(RAFT, "once-limit", Int(1, LONG_MAX), "1000000",
@@ -490,8 +492,9 @@ _EFFECTIVE = (
          "(lfu), nearest expiry (ttl) or at random, among all keys (allkeys) or keys with a TTL (volatile). After "
          "an upgrade from a version that never evicted, the policy takes effect only once it is set with CONFIG SET."),
     _row(MEMORY, "memory-capacity", _SIZE, "0",
-         "Memory that this process can use; the limits on large writes and replies follow from it. 0 detects it from "
-         "the machine and the cgroup. Set it when the node shares these with other programs."),
+         "Memory that this process can use beyond 64 MB for its runtime; the limits on large writes and replies "
+         "follow from it. 0 detects it from the machine and the cgroup. Set it when the node shares these with other "
+         "programs."),
     _row(MEMORY, "disk-reserve", _SIZE, "64mb",
          "Free disk space required on a majority of nodes, capped at 10% of each disk. Below it, writes that add "
          "data are refused, because a node stops when its disk is full. 0 disables the check."),
