@@ -221,6 +221,7 @@ class Image:
         """Adapt the compactions of an open image to the free space. This is not a use. Raises StorageError."""
         with self._opened.lock:
             if not self._is_writable:
+                self.compactions.is_active = False  # the reclaimer sets it before each step, even of a closed image
                 return
             pin = _Pin(self._opened, self._users)
         with pin, translated(f"configuring the image {self.path}"):

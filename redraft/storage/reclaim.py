@@ -78,29 +78,33 @@ def remove_tombstone_runs(image: Image, shared: Shared = nullcontext) -> Reclaim
         image.update_compactions()
         for first, last in runs:
             yield
-            yield from _compact(image, shared, first, last)
-        if runs and not image.compactions.fits():
-            image.new_tombstones = None
+            has_fit = yield from _compact(image, shared, first, last)
+            if not has_fit:
+                image.new_tombstones = None  # search again once there is room
     except BaseException:  # which includes the caller's stopping early
         image.new_tombstones = None
         raise
 
 
-def _compact(image: Image, shared: Shared, start: bytes | None = None, end: bytes | None = None) -> ReclaimSteps:
-    """Compact the keys from `start` to `end`, a few files in each step. None is unbounded."""
+def _compact(
+    image: Image, shared: Shared, start: bytes | None = None, end: bytes | None = None
+) -> Generator[None, None, bool]:
+    """Compact the keys from `start` to `end`, a few files in each step. None is unbounded. Returns False if it has
+    stopped for lack of room."""
     image.update_compactions()
     bottom = [each for each in image.compactions.tables if each.level == BOTTOM_LEVEL]
     bounds = [batch[-1].last for batch in batches(bottom, COMPACTION_FILES * image.disk.file_bytes)][:-1]
     inner_bounds = [key for key in bounds if (start is None or start < key) and (end is None or key < end)]
     for first, last in pairwise([start, *inner_bounds, end]):
         if not image.compactions.fits():
-            return
+            return False
         database, pin = image.hold()
         image.compactions.running_bytes, image.disk.has_changed = image.compactions.needed_bytes, True
         with pin, shared():
             database.compact_range(first, last)
         yield
         image.update_compactions()
+    return True
 
 
 def _prune(image: Image, exclusive: Exclusive, *, is_thorough: bool) -> ReclaimSteps:

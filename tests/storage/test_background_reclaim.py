@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing, nullcontext, suppress
+from hashlib import sha256
 from random import Random
 from unittest import mock
 
@@ -15,7 +16,7 @@ from redraft.levels import NEWEST
 from redraft.server.persistence.reclaimer import Reclaimer
 from redraft.storage.image import Image
 from redraft.storage.image_records import FORMAT, ImageMeta
-from redraft.storage.reclaim import remove_tombstone_runs
+from redraft.storage.reclaim import may_have_tombstone_runs, remove_tombstone_runs
 from redraft.storage.rocks import is_incomplete
 from redraft.storage.space import garbage, tombstones
 from redraft.storage.space.garbage import QUIET_CHECKS, GarbageEstimate
@@ -165,10 +166,10 @@ def _short_runs(monkeypatch):
         monkeypatch.setattr(tombstones, name, value)
 
 
-def has_run_of_tombstones(node, length=1000):
+def has_run_of_tombstones(image, length=1000):
     options = ReadOptions()
     options.set_max_skippable_internal_keys(length)
-    database, pin = node.image.hold()
+    database, pin = image.hold()
     with pin:
         iterator = database.iter(options)
         iterator.seek_to_first()
@@ -199,7 +200,7 @@ def fill_and_delete(node, deleted):
 def test_a_long_run_of_tombstones_is_compacted_although_it_takes_little_space(open_node, restarts):
     fill_and_delete(node := open_node(), slice(2000, 5000))
     digest = node.call(b"DEBUG", b"DIGEST")
-    assert has_run_of_tombstones(node)
+    assert has_run_of_tombstones(node.image)
     if restarts:
         node.close()
         node = open_node(node.path)
@@ -207,7 +208,7 @@ def test_a_long_run_of_tombstones_is_compacted_although_it_takes_little_space(op
     with mock.patch.object(node.storage, "reclaim") as reclaim:
         background.run(10)
     assert not reclaim.called
-    assert not has_run_of_tombstones(node)
+    assert not has_run_of_tombstones(node.image)
     assert node.call(b"DEBUG", b"DIGEST") == digest
 
     with mock.patch.object(tombstones, "find_runs") as find_runs:
@@ -257,9 +258,137 @@ def test_an_interrupted_compaction_of_a_run_of_tombstones_is_resumed(open_node):
     background = Background(node)
     with mock.patch.object(node.storage, "has_checkpoints", side_effect=lambda: node.image.new_tombstones == 0):
         background.run(10)
-    assert has_run_of_tombstones(node)
+    assert has_run_of_tombstones(node.image)
     background.run(10)
-    assert not has_run_of_tombstones(node)
+    assert not has_run_of_tombstones(node.image)
+
+
+def numbered(letters):
+    """Adjacent keys, 1500 for each letter. Each ends in a hash, so that few keys fill many blocks."""
+    return [b"%c%05d%s" % (letter, n, sha256(b"%d" % n).digest()) for letter in letters for n in range(1500)]
+
+
+def add_runs(image, letters, deleted):
+    """Add a file of keys for each of `letters`, and flush the deletion of those of `deleted`."""
+    image.open_for_writing()
+    for letter in letters:
+        writer = image.new_file("flush-test.sst")
+        for key in numbered([letter]):
+            writer[key] = b"value"
+        writer.finish()
+        image.ingest(["flush-test.sst"], {})
+    flush = image.writer()
+    for key in numbered(deleted):
+        flush.delete(key)
+    flush.finish(image.meta() or ImageMeta(FORMAT, 1, b""))
+
+
+@pytest.fixture
+def image(tmp_path, _short_runs):
+    with closing(Image(tmp_path / "image")) as image:
+        yield image
+
+
+@pytest.fixture
+def node_with_run(open_node, _short_runs, monkeypatch):
+    """A node whose image has a run of tombstones outside its databases, and never counts as having much garbage."""
+    monkeypatch.setattr(garbage, "MIN_GARBAGE_BYTES", 100 * MB)
+    node = open_node()
+    node.call(b"SET", b"key", b"value")
+    node.flush()
+    add_runs(node.image, b"am", deleted=b"a")
+    assert has_run_of_tombstones(node.image)
+    return node
+
+
+def without_room(image):
+    return mock.patch.object(image.disk, "room_bytes", return_value=0)
+
+
+def test_a_run_of_tombstones_that_does_not_fit_on_the_disk_waits_for_room(node_with_run):
+    image, background = node_with_run.image, Background(node_with_run)
+    with mock.patch.object(tombstones, "find_runs", wraps=tombstones.find_runs) as find_runs:
+        with without_room(image):
+            background.run(20)
+        assert find_runs.call_count == 1
+        assert has_run_of_tombstones(image)
+
+        image.update_compactions()  # as `Reclaimer.watch` does
+        background.run(20)
+        assert find_runs.call_count == 2
+        assert not has_run_of_tombstones(image)
+
+
+def test_a_run_of_tombstones_that_did_not_fit_is_retried_although_a_later_one_did(image):
+    add_runs(image, b"amz", deleted=b"az")
+    steps = remove_tombstone_runs(image)
+    next(steps)  # the search
+    with without_room(image):
+        next(steps)
+    list(steps)
+    assert may_have_tombstone_runs(image)
+
+    list(remove_tombstone_runs(image))
+    assert not has_run_of_tombstones(image)
+    assert not may_have_tombstone_runs(image)
+
+
+def test_an_image_that_is_closed_between_steps_does_not_stay_marked_as_compacting(node_with_run):
+    """A node with many shards closes images at any time. The mark would keep `follow_compactions` polling."""
+    image, tick = node_with_run.image, node_with_run.tick
+
+    def close_and_tick():
+        if image._is_writable:
+            assert image.close_if_unused()
+        return tick()
+
+    with mock.patch.object(node_with_run, "tick", close_and_tick):
+        Background(node_with_run).run(2)
+    assert not image.compactions.is_active
+    assert not has_run_of_tombstones(image)
+
+
+@pytest.mark.parametrize("missing_seeks", [0, 1])
+def test_the_seeks_in_several_files_add_up_to_one_run_of_tombstones(image, monkeypatch, missing_seeks):
+    add_runs(image, b"abcz", deleted=b"b")
+    add_runs(image, b"", deleted=b"c")
+    is_in_run, given_up = tombstones._is_in_run, []
+
+    def record(database, options, key):
+        if has_given_up := is_in_run(database, options, key):
+            given_up.append(key)
+        return has_given_up
+
+    database, pin = image.hold()
+    with pin:
+        with mock.patch.object(tombstones, "_is_in_run", record):
+            tombstones.find_runs(database, image.path, list_tables(database))
+        monkeypatch.setattr(tombstones, "RUN_SEEKS", len(given_up) + missing_seeks)
+        runs = tombstones.find_runs(database, image.path, list_tables(database))
+    assert given_up[0] == numbered(b"b")[0]
+    assert given_up[-1] > numbered(b"c")[-3 * tombstones.SEEK_TOMBSTONES]
+    assert runs == ([] if missing_seeks else [(given_up[0], given_up[-1])])
+
+
+def test_a_run_of_tombstones_over_several_files_is_compacted_in_steps_that_admit_flushes(image, monkeypatch):
+    monkeypatch.setattr("redraft.storage.reclaim.COMPACTION_FILES", 0)  # one file for each step
+    add_runs(image, b"abcdz", deleted=b"bcd")
+    revived, deleted = numbered(b"d")[700], numbered(b"z")[700]
+    spy, compactions = mock.Mock(wraps=image._db), []
+    with mock.patch.object(image, "_db", spy):
+        for _ in remove_tombstone_runs(image):
+            compactions.append(spy.compact_range.call_count)
+            if compactions[-1] == 1:
+                flush = image.writer()
+                flush.put(revived, b"again")
+                flush.delete(deleted)
+                flush.finish(image.meta())
+    assert compactions == [0, 1, 2, 3]
+    ranges = [call.args for call in spy.compact_range.call_args_list]
+    assert [first[:1] + last[:1] for first, last in ranges] == [b"bb", b"bc", b"cd"]
+    assert not has_run_of_tombstones(image, length=100)
+    assert image.keys_between(b"a", b"{", 10_000) == sorted({*numbered(b"az"), revived} - {deleted})
+    assert not may_have_tombstone_runs(image)
 
 
 def test_the_log_frees_the_entries_that_it_has_dropped(open_node, monkeypatch):
