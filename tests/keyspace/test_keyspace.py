@@ -272,6 +272,24 @@ def test_statistics_count_keys_deadlines_and_dirty_keys_of_all_databases() -> No
     }  # fmt: skip
 
 
+@pytest.mark.parametrize(
+    ("names", "expected"),
+    [
+        (set(), False),
+        ({(0, b"b"), (1, b"a"), (7, b"a")}, False),
+        ({(0, b"a")}, True),
+        ({(1, b"expired")}, True),
+        ({(1, b"b"), *((0, b"absent%d" % number) for number in range(100))}, True),
+    ],
+)
+def test_a_keyspace_has_any_of_some_keys_if_one_exists_even_if_expired(
+    names: set[tuple[int, bytes]], expected: bool
+) -> None:
+    keyspace = keyspace_of({b"a": b"1"}, {b"b": b"2", b"expired": b"3"})
+    keyspace.database(1).set_deadline(b"expired", 1)
+    assert keyspace.has_any(names) is expected
+
+
 def test_an_empty_keyspace_adopts_generations_except_those_it_dropped() -> None:
     keyspace = Keyspace(3)
     keyspace.adopt_generations([1, 0, 7, 8])

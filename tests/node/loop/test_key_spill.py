@@ -268,6 +268,16 @@ def test_indexing_continues_after_a_crash_behind_any_flush(monkeypatch):
     assert len(scan_all(world.connect(), "COUNT", 100)) == keys
 
 
+def test_a_check_for_any_of_many_spilled_keys_reads_one(world):
+    keyspace = keyspace_of(world)
+    store = keyspace.cold_store
+    keyspace.databases[0].spill.keys.forget()
+    read = mock.Mock(wraps=store.source)
+    with mock.patch.multiple(store, source=read, batch_source=lambda names: [*map(read, names)]):
+        assert keyspace.has_any({(0, b"k%d" % number) for number in range(KEYS)})
+    assert read.call_count == 1
+
+
 def test_a_single_node_stops_instead_of_taking_an_unreadable_key_for_missing(world):
     store = keyspace_of(world).cold_store
     store.source = store.batch_source = mock.Mock(side_effect=CorruptDataError("wrong checksum"))

@@ -312,6 +312,38 @@ def test_the_slots_are_frozen_only_for_the_last_changes(
     assert sorted(map(int, elements)) == list(range(len(clients), pushed + len(clients)))
 
 
+@pytest.mark.parametrize(("changes", "searched"), [(1, [1, 0]), (19, [19, 0]), (20, [0])])
+def test_only_few_changes_are_searched_for_paged_values(
+    changes: int, searched: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One of the changed keys is paged, so even a single change gets a round before the seal."""
+    monkeypatch.setattr(task, "THROTTLED_CHANGES", 20)
+    fleet = sharded_fleet("one node", paged_value_size=1000, page_size=128)
+    strings, elements = [f"{{{B}}}{number}" for number in range(changes - 1)], [b"%d" % n for n in range(500)]
+    run(fleet, f"RPUSH {B} {b' '.join(elements).decode()}", *[f"SET {key} value" for key in strings])
+    fleet.pass_time(2 * RAFT_TICK_MS)
+    copy_changes, has_paged_changes = task.MigrationTask._copy_changes, task.MigrationTask._has_paged_changes
+    visited, left = [], []
+
+    async def after_writes(migration):
+        for key in (*strings, B):
+            migration.on_write(migration._keyspace.databases[0], key.encode(), True)
+        await copy_changes(migration)
+        left.append(len(migration._changed))
+
+    def counting(migration, **options):
+        visited.append(len(migration._changed))
+        return has_paged_changes(migration, **options)
+
+    monkeypatch.setattr(task.MigrationTask, "_copy_changes", after_writes)
+    monkeypatch.setattr(task.MigrationTask, "_has_paged_changes", counting)
+    fleet[1].node.network.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    finish_moves(fleet)
+    assert (visited, left) == (searched, [0])
+    assert fleet[1].node.config.metadata.ended[-1].end.is_done
+    assert run(fleet, f"LRANGE {B} 0 -1", f"EXISTS {B} {' '.join(strings)}") == [elements, changes]
+
+
 def test_a_snapshot_keeps_no_other_garbage() -> None:
     source = PagedShell()
     source("RPUSH", "a", *range(2000))

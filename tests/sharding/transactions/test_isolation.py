@@ -6,10 +6,13 @@ from unittest import mock
 
 import pytest
 
+from redraft.keyspace.database import Database
+from redraft.keyspace.key_set import KeySet
 from redraft.sharding.transactions.participant.branches import Branches
 from redraft.sharding.transactions.participant.outcomes import Outcomes
 from redraft.sharding.transactions.participant.participant import Participant
 from redraft.sharding.transactions.prediction import coverage
+from redraft.sharding.transactions.service import TransactionService
 from redraft.slots import key_slot
 from support.cross_shard import LAYOUTS, A, B, C, D, key_in, prepared, run, sharded_fleet, start
 
@@ -262,6 +265,21 @@ def test_a_script_that_keeps_its_time_finds_no_key_expired_after_it(monkeypatch,
     enqueue(*held[0])
     fleet.pass_time(100)
     assert client.replies() == [[None, None]]
+
+
+@pytest.mark.parametrize(("exist", "lookups"), [(True, 1), (False, 20)])
+def test_a_lock_that_keeps_its_time_looks_up_its_keys_until_one_exists(exist, lookups):
+    fleet, keys = sharded_fleet("one node"), [f"{{{B}}}{number}" for number in range(20)]
+    branches = fleet[1].node.features[TransactionService].participants[1].branches
+    request = mock.Mock(may_wait=False, extends=False, keeps_time=True)
+    granted = mock.Mock(keys=KeySet(writes={(0, key.encode()) for key in keys}))
+    run(fleet, f"SET {B} 1")
+    kept_ms = branches._earliest_time_ms(request, granted)
+    fleet.pass_time(100)
+    run(fleet, *[f"SET {key} 1" for key in (keys if exist else [B])])
+    with mock.patch.object(Database, "__contains__", autospec=True, side_effect=Database.__contains__) as contains:
+        time_ms = branches._earliest_time_ms(request, granted)
+    assert (time_ms > kept_ms, contains.call_count) == (exist, lookups)
 
 
 def test_a_script_does_not_hold_its_locks_for_a_replica_that_has_stopped_applying():
