@@ -48,6 +48,11 @@ def _built_in_default(name: str) -> str:
     return (encode({option: option.default_value}).get(name) if option else None) or "the built-in default"
 
 
+def accept_each_other(key_ids: Sequence[str], other_ids: Sequence[str]) -> bool:
+    """Whether two nodes with these `NodeReport.key_ids` can complete a handshake."""
+    return key_ids[0] in other_ids and other_ids[0] in key_ids
+
+
 def secret_warnings(reports: Sequence[NodeReport]) -> Iterator[str]:
     """Name those that would fail a new handshake with a member, and those in the middle of a rotation."""
     groups: dict[tuple[str, ...], list[NodeReport]] = {}
@@ -57,7 +62,7 @@ def secret_warnings(reports: Sequence[NodeReport]) -> Iterator[str]:
     members = {keys: [each for each in group if not is_gateway(each.id)] for keys, group in groups.items()}
     ranked = sorted(groups, key=lambda keys: -len(members[keys]))
     for position, keys in enumerate(ranked):
-        refusing = [other for other in ranked[:position] if keys[0] not in other or other[0] not in keys]
+        refusing = [other for other in ranked[:position] if not accept_each_other(keys, other)]
         if peers := [each for other in refusing for each in members[other]]:
             who = name_reporters(groups[keys])
             yield f"{who} could not reconnect to {name_reporters(peers)}: cluster-secret differs"

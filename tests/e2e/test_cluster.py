@@ -117,7 +117,7 @@ def test_a_node_with_a_wrong_secret_is_rejected(cluster: RealCluster) -> None:
     follower = cluster.others(cluster.leader())[0]
     cluster.servers[follower].kill()
     server = cluster.start(follower, secret="wrong")
-    server.wait_printed("it does not know the cluster's secret")
+    server.wait_printed("wrong cluster secret: this node has a cluster-secret that node")
     assert cluster.client(cluster.leader()).set("k", "v")
     assert cluster.raft(follower)["raft_leader_id"] == 0
     server.kill()

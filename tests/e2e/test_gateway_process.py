@@ -63,7 +63,7 @@ def test_a_gateway_of_one_node_serves_tools_and_stops_if_the_cluster_is_replaced
         options = ("--gateway", f"127.0.0.1:{member.port}")
         refused = start(stack, tmp_path, *options, "--cluster-secret", "wrong")
         assert refused.wait() == 1
-        assert "needs the cluster's cluster-secret" in refused.output
+        assert "this node has a cluster-secret, but the cluster has none" in refused.output
         start(stack, tmp_path, *options).wait_ready().kill()
         gateway = start(stack, tmp_path, *options, "--http-port", "0").wait_ready()
         assert redis.RedisCluster("127.0.0.1", gateway.port).incr("a") == 1

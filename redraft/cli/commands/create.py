@@ -7,10 +7,16 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import shlex
 import socket
 import sys
 import time
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import combinations
+
+import msgspec
 
 from redraft.cli.common.client import (
     PROBE_TIMEOUT_SECONDS,
@@ -24,17 +30,22 @@ from redraft.cli.common.client import (
     connect_any,
     credentials_of,
     maps,
+    pairs,
     tls_of,
 )
 from redraft.cli.common.health_check import NO_LEADER, check_cluster
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.progress import ProgressLine
+from redraft.cluster.agreement import accept_each_other
 from redraft.cluster.invitation import MAX_REPLICAS, SHARED_PORT
+from redraft.cluster.reports import NodeReport
 from redraft.common.addresses import is_loopback, split_address
 from redraft.common.plural import counted
 from redraft.error_codes import LEVEL_TOO_LOW
 from redraft.errors import EXIT_REFUSED, EXIT_UNKNOWN_OUTCOME, EXIT_UNREACHABLE, UserError
 from redraft.ids import MAX_SHARDS
+from redraft.node.base.credentials import Cluster
+from redraft.node.transport.key_mismatch import missing_password, missing_secret, wrong_secret
 
 DEFAULT_REPLICAS = 3
 BOOTSTRAP_SECONDS = 60.0
@@ -43,6 +54,8 @@ DEFAULT_REPLICAS_SECONDS = 5.0
 STARTING_SECONDS = 30.0
 """How long to wait for a node to listen, since scripts run this command right after starting the nodes. Six nodes on
 two busy cores can take more than ten seconds."""
+KEY_CHECK_SECONDS = 3.0
+"""How long a cluster may lack a leader before its nodes' peer keys are compared, and the interval between checks."""
 
 
 def build_parser() -> Parser:
@@ -62,8 +75,13 @@ def build_parser() -> Parser:
     )
     parser.add_argument("--shards", type=int, default=1, help="the number of shards (default: 1)")
     parser.add_argument(
-        "--replicas", type=int, help=f"replicas per shard, with 2 or more shards (default: {DEFAULT_REPLICAS})"
-    )
+        "--replicas", type=int,
+        help=(
+            f"replicas per shard (default: {DEFAULT_REPLICAS} with several shards; a single shard is on every node, or "
+            "with --recommended nodes on as many as their replicas option says); with a single shard, this flag cannot "
+            "be less than the number of nodes"
+        ),
+    )  # fmt: skip
     add_access_options(parser)
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
     return parser
@@ -134,7 +152,11 @@ def create(
     nodes: list[NodeClient] = []
     try:
         for address in addresses:  # check all nodes before bootstrapping any
-            nodes.append(_wait_for_node(address, credentials, tls))
+            try:
+                nodes.append(_wait_for_node(address, credentials, tls))
+            except RefusedError as error:
+                advice = f"; {addresses[0]} accepts this login, so give all nodes the same requirepass" if nodes else ""
+                raise UserError(f"{error} ({address}){advice}", exit_code=error.exit_code) from error
             credentials = nodes[-1].credentials
             _refuse_shared_port(nodes[-1], address)
         for number, (node, address) in enumerate(zip(nodes, addresses, strict=True), 1):
@@ -145,7 +167,7 @@ def create(
     finally:
         for node in nodes:
             node.close()
-    _wait_for_leaders(addresses[0], credentials, tls)
+    _wait_for_leaders(addresses, credentials, tls)
     return credentials
 
 
@@ -200,14 +222,15 @@ def _wait_for_node(address: str, credentials: Credentials | str, tls: Tls | None
         time.sleep(0.2)
 
 
-def _wait_for_leaders(address: str, credentials: Credentials | str, tls: Tls | None) -> None:
+def _wait_for_leaders(addresses: list[str], credentials: Credentials | str, tls: Tls | None) -> None:
     def connect(member: str) -> NodeClient:
         return NodeClient(member, credentials, tls, PROBE_TIMEOUT_SECONDS)
 
     deadline = time.monotonic() + BOOTSTRAP_SECONDS
+    next_key_check = time.monotonic() + KEY_CHECK_SECONDS
     while True:
         try:
-            with connect(address) as node:
+            with connect(addresses[0]) as node:
                 knows_leaders = all(shard["leader-id"] for shard in maps(node("REDRAFT", "SHARDS")))
                 if knows_leaders and check_cluster(node, connect).state != NO_LEADER:
                     return
@@ -215,9 +238,43 @@ def _wait_for_leaders(address: str, credentials: Credentials | str, tls: Tls | N
             problem = str(error)
         else:
             problem = "not every Raft group has a leader yet"
+        if time.monotonic() > next_key_check:
+            if mismatch := _find_key_mismatch(addresses, connect, Credentials.of(credentials).password):
+                raise UserError(
+                    f"{mismatch}. Bootstrap will complete once the nodes agree", exit_code=EXIT_UNKNOWN_OUTCOME
+                )
+            next_key_check = time.monotonic() + KEY_CHECK_SECONDS
         if time.monotonic() > deadline:
             raise UserError(
                 f"{problem}; bootstrap will complete once all nodes can reach each other",
                 exit_code=EXIT_UNKNOWN_OUTCOME,
             )
         time.sleep(0.2)
+
+
+def _find_key_mismatch(addresses: list[str], connect: Callable[[str], NodeClient], password: str) -> str:
+    """Why two of the nodes reject each other's peer key; empty if those that report their keys agree."""
+    key_ids: dict[str, tuple[str, ...]] = {}
+    cluster_id = ""
+    for address in addresses:
+        with suppress(UserError), connect(address) as node:
+            cluster_id = pairs(node("REDRAFT", "STATUS"))["cluster-id"]
+            key_ids[address] = msgspec.json.decode(node("REDRAFT", "REPORT"), type=NodeReport).key_ids
+    for first, second in combinations(filter(key_ids.get, key_ids), 2):
+        if not accept_each_other(key_ids[first], key_ids[second]):
+            return _explain_keys({first: key_ids[first][0], second: key_ids[second][0]}, cluster_id, password)
+    return ""
+
+
+def _explain_keys(key_ids: dict[str, str], cluster_id: str, password: str) -> str:
+    """Describe two nodes that sign with different keys, given by address. Two ids can be recognized: that of no key,
+    and that of this command's password, which a node uses only if it has no `cluster-secret`."""
+    no_key = Cluster(cluster_id, b"").key_ids()[0]
+    password_key = Cluster(cluster_id, b"", os.fsencode(password)).key_ids()[0]
+    strength = {password_key: 1, no_key: 0}
+    weaker, stronger = sorted(key_ids, key=lambda address: strength.get(key_ids[address], 2))
+    if key_ids[stronger] == password_key:
+        return missing_password(having=stronger, lacking=weaker)
+    if key_ids[weaker] in strength:
+        return missing_secret(having=stronger, lacking=weaker)
+    return wrong_secret(stronger, weaker)

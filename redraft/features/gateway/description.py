@@ -12,9 +12,11 @@ from redraft.keyspace.replication import INITIAL, ReplicationState
 from redraft.node.base.credentials import Cluster
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.transport.handshake import HandshakeError
+from redraft.node.transport.key_mismatch import explain_bad_proof
 from redraft.raft.messages import Entry
 
 WRONG_KEY = "the gateway needs the cluster's cluster-secret, or its requirepass if there is no secret"
+"""A member's refusal. Gateways recognize this text, and say which of their options is missing or wrong."""
 
 
 class ClusterDescription(msgspec.Struct, frozen=True, array_like=True):
@@ -61,8 +63,13 @@ def read_description(
         description = msgspec.msgpack.decode(body, type=ClusterDescription)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise HandshakeError("unexpected reply to REDRAFT GATEWAY") from error
-    if not Cluster(description.cluster_id, secret, password, accepted).verify(_statement(nonce, body), proof):
-        raise HandshakeError(WRONG_KEY)
+
+    def is_valid_for(cluster: Cluster) -> bool:
+        return cluster.verify(_statement(nonce, body), proof)
+
+    own = Cluster(description.cluster_id, secret, password, accepted)
+    if not is_valid_for(own):
+        raise HandshakeError(explain_bad_proof(own, "the cluster", is_valid_for))
     return description
 
 

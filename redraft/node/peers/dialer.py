@@ -27,6 +27,7 @@ from redraft.node.transport.handshake import (
     proof,
     verify_proof,
 )
+from redraft.node.transport.key_mismatch import explain_bad_proof
 from redraft.node.transport.link_state import Hello
 
 LEGACY_ARITY_ERROR = "wrong number of arguments"
@@ -168,10 +169,12 @@ class OutboundHandshake:
         hello = Hello(dialer.id, self._peer, nonces, self._introduction)
         incarnation = reply[1].decode("latin-1")
         peer_introduction = reply[3] if parts == 4 else None
-        if not verify_proof(dialer.cluster, b"answers", incarnation, hello, peer_introduction, reply[2]):
-            raise HandshakeError(
-                "it does not know the cluster's secret; check cluster-secret (or requirepass, if no secret is set)"
-            )
+
+        def is_valid_for(cluster: Cluster) -> bool:
+            return verify_proof(cluster, b"answers", incarnation, hello, peer_introduction, reply[2])
+
+        if not is_valid_for(dialer.cluster):
+            raise HandshakeError(explain_bad_proof(dialer.cluster, f"node {self._peer}", is_valid_for))
         introduction = decode_introduction(peer_introduction)
         if refusal := dialer.refusal(self._peer, incarnation, introduction.run_id):
             raise HandshakeError(refusal)

@@ -3,7 +3,8 @@
 Two nodes open a link in each direction with a `handshake`. In each tick a node sends each peer at most one *frame*,
 which has its messages for all shards. Start with `outbox`, which defines the frame and collects its messages. Most
 features need only `queries`, which are typed questions and one-way messages. Messages arrive in order, and are lost if
-their link breaks. `liveness` and `keepalive` tell a stalled peer from a dead one.
+their link breaks. `liveness` and `keepalive` tell a stalled peer from a dead one. `key_mismatch` has the messages
+for a missing or wrong secret.
 
 Design:
 

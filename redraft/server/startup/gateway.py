@@ -19,7 +19,8 @@ from redraft.features.gateway.description import WRONG_KEY, ClusterDescription, 
 from redraft.features.gateway.seeds import Seeds
 from redraft.levels import GATEWAYS, NEWEST
 from redraft.node.transport.handshake import NONCE_BYTES, HandshakeError
-from redraft.server.loop.node_login import log_in, prove_key
+from redraft.node.transport.key_mismatch import THIS_NODE, missing_secret, wrong_secret
+from redraft.server.loop.node_login import explain_failed_login, log_in, prove_key
 from redraft.server.loop.peer_dialer import HANDSHAKE_TIMEOUT_SECONDS, PeerClosedError, ask
 from redraft.server.net.stream import Stream, connect
 from redraft.server.startup.join import PAUSE_SECONDS, TIMEOUT_SECONDS, is_retryable
@@ -129,7 +130,7 @@ async def ask_seed(settings: Settings, address: str, context: ssl.SSLContext | N
         raise SeedError(reason_of(error) or "timed out", is_lasting=False) from None
     except HandshakeError as error:
         is_temporary = is_retryable(error) or any(text in str(error) for text in _TEMPORARY)
-        raise SeedError(_explain(error, has_tls=context is not None), is_lasting=not is_temporary) from None
+        raise SeedError(_explain(error, settings, has_tls=context is not None), is_lasting=not is_temporary) from None
     return Seed(address, stream.is_local, description, secret)
 
 
@@ -143,10 +144,14 @@ async def _log_in(stream: Stream, settings: Settings) -> bytes:
     return own
 
 
-def _explain(error: HandshakeError, *, has_tls: bool) -> str:
+def _explain(error: HandshakeError, settings: Settings, *, has_tls: bool) -> str:
     text = str(error)
-    if any(each in text for each in ("NOAUTH", "NOPERM", "WRONGPASS", "without any password")):
-        return WRONG_KEY
+    if reason := explain_failed_login(error, settings.cluster_secret, settings.requirepass):
+        return reason
+    if WRONG_KEY in text and settings.cluster_secret:
+        return wrong_secret(THIS_NODE, "the cluster")
+    if WRONG_KEY in text:  # the member has let it in as the default user, so its key is not that user's password
+        return missing_secret(having="the cluster", lacking=THIS_NODE)
     if "unknown subcommand" in text.lower():
         return f"its version does not support gateways, which need feature level {GATEWAYS}; upgrade the cluster"
     if "unknown command" in text:

@@ -21,7 +21,7 @@ from redraft.errors import EXIT_USAGE, UserError, reason_of
 from redraft.features.users.access_state import AccessState
 from redraft.levels import NEWEST
 from redraft.node.transport.handshake import HandshakeError, join_proof
-from redraft.server.loop.node_login import log_in
+from redraft.server.loop.node_login import explain_failed_login, log_in
 from redraft.server.loop.peer_dialer import PeerClosedError, ask, ask_or_error
 from redraft.server.net.connection import Listener
 from redraft.server.net.stream import Stream, connect
@@ -81,9 +81,7 @@ async def join_cluster(
                 with trio.fail_after(REPLY_TIMEOUT_SECONDS):
                     return await _try_join(settings, address, context)
             except HandshakeError as error:
-                text = str(error)
-                if "NOAUTH" in text or "NOPERM" in text:
-                    text += " (this node needs the cluster's cluster-secret, or its requirepass if there is no secret)"
+                text = explain_failed_login(error, settings.cluster_secret, settings.requirepass) or str(error)
                 if not is_retryable(error):
                     (directory / JOINING_FILE).unlink(missing_ok=True)
                     if is_new:

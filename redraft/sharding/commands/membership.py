@@ -16,6 +16,7 @@ from redraft.levels import FIRST, PEER_QUERIES
 from redraft.node.commands.reply_later import reply_later
 from redraft.node.node import SessionContext
 from redraft.node.transport.handshake import join_proof
+from redraft.node.transport.key_mismatch import missing_secret, wrong_secret
 from redraft.resp.reply import OK, Map
 from redraft.sharding.placement.placement import Placement
 
@@ -24,6 +25,15 @@ _FLAGS = "noscript no_multi admin"
 
 def _node_id(word: bytes) -> NodeId:
     return NodeId(parse.integer_in(word, 1, (1 << 63) - 1, "ERR node id must be a positive integer"))
+
+
+def _explain_bad_join(secret: bytes, *, is_keyless: bool) -> str:
+    """Why a cluster with this `cluster-secret` refuses a proof, which the joining node may have made without one."""
+    if is_keyless:
+        return missing_secret(having="the cluster", lacking="the joining node")
+    if not secret:
+        return missing_secret(having="the joining node", lacking="the cluster")
+    return wrong_secret("the joining node", "the cluster")
 
 
 @command(
@@ -47,7 +57,8 @@ def join(context: SessionContext, argv: list[bytes]) -> Any:
         if context.session.user == NODE_USER_NAME:  # a node whose key is its requirepass proves it only by the login
             secrets.append(b"")
     if not any(hmac.compare_digest(argv[4], join_proof(secret, address, incarnation)) for secret in secrets):
-        raise CommandError("ERR the joining node has the wrong cluster secret")
+        is_keyless = hmac.compare_digest(argv[4], join_proof(b"", address, incarnation))
+        raise CommandError(f"ERR {_explain_bad_join(node.cluster.secret, is_keyless=is_keyless)}")
     level = FIRST
     if len(argv) > 5:
         level = parse.integer_in(argv[5], FIRST, (1 << 31) - 1, "ERR feature level must be a positive integer")

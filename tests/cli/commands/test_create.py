@@ -9,13 +9,16 @@ import ssl
 from itertools import chain, repeat
 from unittest.mock import MagicMock, Mock
 
+import msgspec
 import pytest
 
 from redraft.cli.commands import create
 from redraft.cli.common.client import RefusedError, Tls
 from redraft.cli.common.health_check import DEGRADED, HEALTHY, NO_LEADER
+from redraft.cluster.reports import NodeReport
 from redraft.error_codes import LEVEL_TOO_LOW
-from redraft.errors import EXIT_UNREACHABLE, UserError
+from redraft.errors import EXIT_REFUSED, EXIT_UNKNOWN_OUTCOME, EXIT_UNREACHABLE, UserError
+from redraft.node.base.credentials import Cluster
 
 RECOMMENDED = [b"recommended", b"yes"]
 
@@ -133,3 +136,45 @@ def test_the_requested_replicas_are_set_once_the_feature_level_allows(waited: li
         create._replicas_of_one_shard(Mock(side_effect=[RECOMMENDED, RefusedError("NOPERM")]), 5, 5)
     with pytest.raises(RefusedError, match="needs feature level"):
         create._replicas_of_one_shard(Mock(side_effect=chain([RECOMMENDED], repeat(too_early))), 5, 5)
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "message"),
+    [
+        ("//", "s//", "missing cluster secret: b:1 has a cluster-secret, but a:1 has none"),
+        ("s/p/", "/p/", "missing cluster secret: a:1 has a cluster-secret, but b:1 has none"),
+        ("/p/", "//", "missing password: a:1 has a requirepass, but b:1 has none"),
+        ("s/p/", "t/p/", "wrong cluster secret: b:1 has a cluster-secret that a:1 does not have"),
+        ("s//t", "t//s", "not every Raft group has a leader yet"),
+    ],
+)
+def test_nodes_that_reject_each_others_keys_are_named_before_the_timeout(
+    first: str, second: str, message: str, waited: list[float], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A node's options are SECRET/PASSWORD/ACCEPTED."""
+
+    def connect(address: str, *_: object) -> MagicMock:
+        key_ids = Cluster("id", *(first if address == "a:1" else second).encode().split(b"/")).key_ids()
+        replies = {
+            "SHARDS": [[b"leader-id", 0]],
+            "STATUS": [b"cluster-id", b"id"],
+            "REPORT": msgspec.json.encode(NodeReport(1, [], {}, key_ids=key_ids)),
+        }
+        connection = MagicMock()
+        connection.__enter__.return_value = lambda _, subcommand: replies[subcommand]
+        return connection
+
+    monkeypatch.setattr(create, "connect_any", Mock(return_value=Mock(credentials="p")))
+    monkeypatch.setattr(create, "NodeClient", connect)
+    with pytest.raises(UserError, match=message) as raised:
+        create.create(["a:1", "b:1"], 1, 3, "p", None)
+    assert raised.value.exit_code == EXIT_UNKNOWN_OUTCOME
+    assert (sum(waited) > create.BOOTSTRAP_SECONDS) == ("leader" in message)
+
+
+def test_a_node_with_another_password_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    refused = RefusedError("WRONGPASS invalid", exit_code=EXIT_REFUSED)
+    monkeypatch.setattr(create, "connect_any", Mock(side_effect=[Mock(), refused]))
+    with pytest.raises(UserError, match=r"WRONGPASS invalid \(b:1\); a:1 accepts this login") as raised:
+        create.create(["a:1", "b:1"], 1, 3, "p", None)
+    assert raised.value.exit_code == EXIT_REFUSED

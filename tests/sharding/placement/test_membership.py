@@ -98,6 +98,21 @@ def test_a_node_without_an_advertised_address_accepts_no_joins() -> None:
     assert client("CLUSTER SLOTS")[0][2][:2] == [b"", 7000]
 
 
+@pytest.mark.parametrize(
+    ("of_cluster", "of_joiner", "message"),
+    [
+        ("a", "", "ERR missing cluster secret: the cluster has a cluster-secret, but the joining node has none"),
+        ("", "b", "ERR missing cluster secret: the joining node has a cluster-secret, but the cluster has none"),
+        ("a", "b", "ERR wrong cluster secret: the joining node has a cluster-secret that the cluster does not have"),
+    ],
+)
+def test_a_join_is_told_whether_a_secret_is_missing_or_wrong(of_cluster: str, of_joiner: str, message: str) -> None:
+    world = World()
+    world.node.cluster = world.node.cluster._replace(secret=of_cluster.encode())
+    proof = join_proof(of_joiner.encode(), "10.0.0.2:7000", "second").decode()
+    assert str(world.connect()(f"REDRAFT JOIN 10.0.0.2:7000 second {proof}")).startswith(message)
+
+
 def test_a_node_is_dropped_from_the_metadata_only_after_it_stops_voting(fleet: Fleet) -> None:
     """It stops immediately, which would leave a two-voter metadata group without quorum."""
     assert say(fleet, fleet[1].connect(), "REDRAFT REMOVE 3", wait_ms=2000) == b"OK"
