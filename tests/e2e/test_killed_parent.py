@@ -61,7 +61,7 @@ def start() -> Iterator[Start]:
         yield start
 
 
-@pytest.mark.parametrize("mode", ["server --processes 2", "local --nodes 2 --"])
+@pytest.mark.parametrize("mode", ["server --processes 2", "local --nodes 2 --http-port -1 --"])
 def test_nodes_and_sidecars_shut_down_and_an_immediate_start_succeeds(start: Start, tmp_path: Path, mode: str) -> None:
     port, (command, *size) = free_port(3), mode.split()
     words = (command, "--port", port, "--dir", tmp_path / "data", *size)
@@ -78,7 +78,7 @@ def test_nodes_and_sidecars_shut_down_and_an_immediate_start_succeeds(start: Sta
 
 
 def test_sidecars_exit_when_their_nodes_are_killed(start: Start, tmp_path: Path) -> None:
-    words = ("local", "--nodes", 2, "--port", 0, "--dir", tmp_path / "data")
+    words = ("local", "--nodes", 2, "--port", 0, "--http-port", -1, "--dir", tmp_path / "data")
     pid = start(*words, "--", "--archive-log", tmp_path / "archive")
     eventually(lambda: len(descendants(pid)) == 5)
     processes = descendants(pid)

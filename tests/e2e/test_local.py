@@ -10,6 +10,7 @@ import signal
 import socket
 import sys
 from collections.abc import Callable, Iterator
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -23,14 +24,14 @@ from support.real_cluster import eventually, insist
 pytestmark = pytest.mark.slow
 
 TIMEOUT_SECONDS = 120
-OWN_PID = re.compile(r"^(n\d+) +\| .*, pid (\d+); try:")
+OWN_PID = re.compile(r"^(n\d+|gw) +\| .*, pid (\d+); try:")
 
 
 class Local(PipedProcess):
     """A `redraft local` process. With a custom working directory it is started through its real command line."""
 
     def __init__(self, *arguments: object, cwd: Path | None = None) -> None:
-        words = ["local", *map(str, arguments)]
+        words = ["local", "--http-port", "-1", *map(str, arguments)]  # a later one overrides it
         if cwd is None:
             process = run_redraft(*words)
         else:
@@ -48,6 +49,11 @@ class Local(PipedProcess):
         self.wait_printed("ready; try:")
         eventually(lambda: len(self.pids) == nodes)
         return self
+
+    @property
+    def warnings(self) -> list[str]:
+        """The warnings in the log, except those of nodes that are slow to start on a busy machine."""
+        return [line for line in list(self.lines) if " # " in line and "is unreachable" not in line]
 
     def signal(self, number: signal.Signals) -> int:
         """Send a signal, wait for all child processes to exit and return the exit status."""
@@ -88,7 +94,13 @@ def client(port: int) -> redis.Redis:
     return redis.Redis(port=port, socket_timeout=TIMEOUT_SECONDS)
 
 
-def test_a_directory_restarts_the_same_cluster_and_dead_nodes_are_not_restarted(
+def page_status(port: int) -> int:
+    with contextlib.closing(HTTPConnection("127.0.0.1", port)) as browser:
+        browser.request("GET", "/")
+        return browser.getresponse().status
+
+
+def test_a_directory_restarts_the_same_cluster_and_a_dead_node_stays_down_until_it_is_restarted(
     local: Callable[..., Local], tmp_path: Path
 ) -> None:
     first = local("--port", 0).wait_ready(3)
@@ -104,16 +116,37 @@ def test_a_directory_restarts_the_same_cluster_and_dead_nodes_are_not_restarted(
     assert client(where[0]).get("k") == b"v"
     assert client(where[1]).config_get("appendfsync") == {"appendfsync": "everysec"}
     os.kill(second.pids["n2"], signal.SIGKILL)
-    second.wait_printed("n2 | was killed by SIGKILL; not restarting it")
+    restart = ("local", "--dir", str(tmp_path / "cluster"), "--restart")
+    second.wait_printed(f"n2 | was killed by SIGKILL; not restarting it until you run: redraft {' '.join(restart)}")
     assert insist(client(where[0]), "SET", "k", "w"), "the others go on"
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection(("127.0.0.1", where[1]))
+    with socket.create_server(("127.0.0.1", where[1])):
+        assert redraft(*restart) == (
+            1,
+            f"redraft: n2 could not start: another process listens on 127.0.0.1:{where[1]}\n",
+        )
+    data = tmp_path / "cluster" / "n2"
+    data.rename(tmp_path / "away")
+    data.touch()
+    status, output = redraft(*restart)
+    assert (status, "n2 could not start: " in output, "it is not a directory" in output) == (1, True, True), output
+    data.unlink()
+    (tmp_path / "away").rename(data)
+    status, output = redraft(*restart)
+    assert (status, output.startswith("n2 is running again")) == (0, True), output
+    assert insist(client(where[1]), "GET", "k") == b"w"
+    assert redraft(*restart) == (0, "all nodes are running; nothing to restart\n")
     assert second.signal(signal.SIGINT) == 1
     assert not any(map(runs, second.pids.values()))
+    assert redraft(*restart)[0] == 3
 
 
 def test_a_client_of_the_gateway_survives_the_leader(local: Callable[..., Local], tmp_path: Path) -> None:
-    cluster = local("--port", 0, "--gateway", port := free_port(), "--recommended").wait_ready(3)
+    port, page = free_port(), free_port()
+    cluster = local("--port", 0, "--gateway", port, "--recommended", "--http-port", page).wait_ready(4)
+    cluster.wait_printed(f"web page: http://127.0.0.1:{page}/")
+    assert cluster.warnings == []
     assert f"ready; try: redis-cli -p {port}" in cluster.output
     connection = Connection(port)
     assert connection("CONFIG", "GET", "advertise-cluster")[1] == b"no"
@@ -123,12 +156,19 @@ def test_a_client_of_the_gateway_survives_the_leader(local: Callable[..., Local]
     assert connection("INCR", "n") == 2
     status, output = redraft("config", "set", "replicas", "all", "-a", f"127.0.0.1:{port}")
     assert (status, output.count("changed"), output.count("pending")) == (0, 2, 1), output
+    os.kill(cluster.pids["gw"], signal.SIGKILL)
+    cluster.wait_printed("gw | was killed")
+    status, output = redraft("local", "--dir", str(tmp_path / "cluster"), "--restart")
+    assert (status, [line.split()[0] for line in output.splitlines()]) == (0, [f"n{leader}", "gw"]), output
+    assert Connection(port)("INCR", "n") == 3
+    eventually(lambda: page_status(page) == 200)
 
 
 def test_the_command_exits_when_all_nodes_have_died(local: Callable[..., Local]) -> None:
     cluster = local("--port", 0, "--nodes", 1).wait_ready(1)
     os.kill(cluster.pids["n1"], signal.SIGKILL)
     assert cluster.wait() == 1
+    assert "--restart" not in cluster.output
 
 
 def test_a_second_signal_kills_the_nodes(local: Callable[..., Local]) -> None:

@@ -1,15 +1,18 @@
 """`redraft local --dir DIR`: run a development cluster on this machine.
 
 The directory holds one subdirectory per node, and `local.json` with the ports and the cluster secret. Exit status: 0
-all nodes ran until stopped; 1 a node exited early or did not shut down cleanly; 2 usage error.
+all nodes ran until stopped; 1 a node exited early or did not shut down cleanly; 2 usage error. With `--restart`: 0 all
+nodes run; 1 one could not start; 3 the cluster is not running; 5 one is still starting.
 """
 
 from __future__ import annotations
 
 import os
 import secrets
+import shlex
 import socket
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Collection
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -17,13 +20,15 @@ import msgspec
 
 from redraft.cli.common.argument_types import local_directory
 from redraft.cli.common.parser import Parser
-from redraft.common.addresses import LAST_PORT
+from redraft.common.addresses import LAST_PORT, is_loopback
 from redraft.common.plural import counted
 from redraft.config.file import quote
+from redraft.config.options import BY_NAME
 from redraft.config.settings import Settings
-from redraft.errors import EXIT_USAGE, StorageError, UserError
+from redraft.errors import EXIT_FAILURE, EXIT_UNKNOWN_OUTCOME, EXIT_USAGE, StorageError, UserError
 from redraft.server.net.listeners import check_ports
 from redraft.server.processes.local_cluster import Child, LocalCluster
+from redraft.server.processes.restart_socket import listen_for_restarts, request_restart
 from redraft.server.processes.supervisor_lock import supervisor_lock
 from redraft.server.startup.gateway import MEMBER_OPTIONS
 from redraft.storage.directory import make_directory, read_identity, sync_directory, sync_file
@@ -39,7 +44,9 @@ PER_NODE_OPTIONS = (
     "rejoin", "announce-address", "processes",
 )  # fmt: skip
 """Options that differ from node to node: `redraft local` sets them, so the user may not."""
-FIRST_PORT, GATEWAY_PORT = 7001, 6379
+FIRST_PORT, GATEWAY_PORT, PAGE_PORT = 7001, 6379, 8080
+NO_PAGE = -1
+"""The value of `http-port` that disables it."""
 MAX_NODES = 99
 
 
@@ -62,6 +69,7 @@ def build_parser() -> Parser:
         epilog="Options after -- are passed to every node.",
         examples=(
             "redraft local --dir demo --gateway --recommended",
+            "redraft local --dir demo --restart  # in another terminal, after killing a node",
             "redraft local --dir /tmp/cluster -- --appendfsync everysec",
         ),
     )
@@ -81,6 +89,19 @@ def build_parser() -> Parser:
     )  # fmt: skip
     gateway.add_argument("--no-gateway", action="store_true", help="drop the gateway, which a restart otherwise keeps")
     parser.add_argument("--recommended", action="store_true", help="give the cluster the recommended settings")
+    parser.add_argument(
+        "--http-port", type=int, metavar="PORT",
+        help=(
+            f"the port of the web page, at the gateway or else at node 1; 0 picks a free port, and {NO_PAGE} turns the "
+            f"page off (default: {PAGE_PORT}, or a free port if that is taken; off if the options after -- have "
+            "--http-port, or --bind with an address that is not loopback)"
+        ),
+    )  # fmt: skip
+    parser.add_argument(
+        "--restart",
+        action="store_true",
+        help="start the stopped nodes of the cluster that is running in --dir, and exit",
+    )
     parser.add_argument("options", nargs="*", metavar="-- OPTION", help="options of `redraft server` for every node")
     return parser
 
@@ -89,17 +110,28 @@ def run(arguments: list[str]) -> int:
     """Run the nodes until stopped, and return the exit status. Raises UserError, StorageError."""
     parser = build_parser()
     options = parser.parse_args(arguments)
+    path = Path(options.dir)
+    if options.restart:
+        if options != parser.parse_args([f"--dir={options.dir}", "--restart"]):
+            parser.error("--restart takes only --dir; the nodes keep their options")
+        return _restart(path)
     options.options += ["--recommended", "yes"] if options.recommended else []
     settings = _settings(options.options)
     if options.gateway and not 0 < options.gateway <= LAST_PORT:
         parser.error(f"--gateway needs a port from 0 to {LAST_PORT}")
+    if options.http_port is not None and not NO_PAGE <= options.http_port <= LAST_PORT:
+        parser.error(f"--http-port needs a port from 0 to {LAST_PORT}, or {NO_PAGE}")
+    if options.http_port is not None and BY_NAME["http-port"] in settings.own:
+        parser.error("give --http-port either before -- for one page, or after it for a port on every node")
 
     def check(ports: list[int]) -> None:
         if options.gateway in ports:
             parser.error(f"port {options.gateway} belongs to a node; give --gateway another")
-        check_ports(settings, [*ports, options.gateway] if options.gateway else ports)
+        needed = [*ports, options.gateway] if options.gateway else ports
+        if options.http_port in needed:
+            parser.error(f"port {options.http_port} belongs to a node or the gateway; give --http-port another")
+        check_ports(settings, [*needed, options.http_port] if (options.http_port or 0) > 0 else needed)
 
-    path = Path(options.dir)
     check_directory_mode(path, FILE)
     with ExitStack() as stack:
         try:
@@ -116,7 +148,60 @@ def run(arguments: list[str]) -> int:
         children = member_children(path, plan, settings, options.options)
         if plan.gateway:
             children.append(gateway_child(plan.gateway, children, settings, secret))
-        return LocalCluster(children, lock, settings.requirepass, secret=secret).run()
+        if (page_port := _page_port(options.http_port, settings, plan, stack)) > 0:
+            position = -1 if plan.gateway and BY_NAME["http-port"] not in settings.own else 0
+            children[position] = _with_page(children[position], page_port, settings)
+        command = shlex.join(["redraft", "local", "--dir", str(path.absolute()), "--restart"])
+        restarts = stack.enter_context(listen_for_restarts(path, command))
+        return LocalCluster(children, lock, settings.requirepass, secret=secret, restarts=restarts).run()
+
+
+def _restart(path: Path) -> int:
+    """Run `redraft local --restart` and return the exit status. Raises UserError."""
+    report = request_restart(path)
+    for name, pid in report.running.items():
+        print(f"{name} is running again, as process {pid}")
+    for name in report.starting:
+        print(f"redraft: {name} is still starting; see the output of redraft local", file=sys.stderr)
+    for name, reason in report.failed.items():
+        print(f"redraft: {name} could not start: {reason.removeprefix('redraft: ')}", file=sys.stderr)
+    if not (report.running or report.starting or report.failed):
+        print("all nodes are running; nothing to restart")
+    return EXIT_FAILURE if report.failed else EXIT_UNKNOWN_OUTCOME if report.starting else 0
+
+
+def _page_port(requested: int | None, settings: Settings, plan: Plan, stack: ExitStack) -> int:
+    """The port of the web page to tell the user of; not positive if there is none, or if the nodes pick their own."""
+    if BY_NAME["http-port"] in settings.own:
+        return settings.http_port
+    sentinel_ports = [_nth_port(settings.sentinel_port, number) for number in range(1, len(plan.ports) + 1)]
+    taken = {*plan.ports, *sentinel_ports, plan.gateway or 0}
+    if requested is None:
+        if not all(is_loopback(address.removeprefix("-")) for address in settings.bind):
+            return NO_PAGE
+        if PAGE_PORT not in taken and _claim(PAGE_PORT, settings, stack):
+            return PAGE_PORT
+    return requested or _free_port_except(taken)
+
+
+def _claim(port: int, settings: Settings, stack: ExitStack) -> bool:
+    """Whether a port is free; if so, other local clusters leave it alone until `stack` closes.
+
+    The child binds it only seconds later, and not while it is down. So supervisors also hold a name in the abstract
+    socket namespace, which has the same scope as a port and ends with the process.
+    """
+    try:
+        stack.enter_context(socket.socket(socket.AF_UNIX)).bind(f"\0redraft-local-port-{port}")
+        check_ports(settings, [port])
+    except OSError, UserError:
+        return False
+    return True
+
+
+def _with_page(child: Child, port: int, settings: Settings) -> Child:
+    """The child, serving the web page. Of two `--http-port` options, the later applies."""
+    url = f"{'https' if settings.http_tls else 'http'}://127.0.0.1:{port}/"
+    return child._replace(arguments=(*child.arguments, "--http-port", str(port)), page_url=url)
 
 
 def member_children(path: Path, plan: Plan, settings: Settings, words: list[str]) -> list[Child]:
@@ -140,7 +225,9 @@ def gateway_child(port: int, nodes: list[Child], settings: Settings, secret: byt
     omitted = {*PER_NODE_OPTIONS, *MEMBER_OPTIONS, "http-port", "aclfile"}
     text = settings.overrides([each for each in settings.own if each.name not in omitted])
     arguments = "--port", str(port), "--gateway", ",".join(each.address for each in nodes)
-    return Child("gw", f"127.0.0.1:{port}", arguments, f"{text}cluster-secret {quote(os.fsdecode(secret))}\n", True)
+    text += f"cluster-secret {quote(os.fsdecode(secret))}\n"
+    shared = {name: value for name, value in settings.declared.items() if name not in omitted}
+    return Child("gw", f"127.0.0.1:{port}", arguments, text, is_gateway=True, shared_settings=shared)
 
 
 def _settings(words: list[str]) -> Settings:
@@ -200,7 +287,7 @@ def make_plan(
         ports = _free_ports(count) if port == 0 else _consecutive_ports(port, count)
     check(ports)
     if gateway == 0:
-        gateway = min({*_free_ports(count + 1)} - {*ports})
+        gateway = _free_port_except(ports)
     plan = Plan(ports, known.secret if known is not None else secrets.token_hex(20) if has_secret else "", gateway)
     temporary = path.with_suffix(".new")
     temporary.unlink(missing_ok=True)
@@ -228,6 +315,11 @@ def _consecutive_ports(first: int, count: int) -> list[int]:
     if not 1 <= first <= 65536 - count:
         raise UserError(f"{count} ports starting at {first} do not fit in the range 1-65535", exit_code=EXIT_USAGE)
     return list(range(first, first + count))
+
+
+def _free_port_except(taken: Collection[int]) -> int:
+    """A port that is free now, and not one of those that children will bind."""
+    return min({*_free_ports(len(taken) + 1)} - {*taken})
 
 
 def _free_ports(count: int) -> list[int]:
