@@ -13,49 +13,10 @@ from collections.abc import Callable
 from importlib import import_module
 
 from redraft import __version__
-from redraft.cli.commands import MODULES
+from redraft.cli.commands import MODULES, overview
 from redraft.cli.common.redaction import redact_arguments
+from redraft.common.spelling import did_you_mean, nearest
 from redraft.errors import EXIT_FAILURE, EXIT_USAGE, RedraftError, UsageError, UserError
-
-USAGE = """\
-usage: redraft COMMAND [ARGUMENT ...]
-
-  redraft server [CONFIG-FILE] [--OPTION VALUE ...]   run a node (redraft server --help lists the options)
-  redraft local --dir DIR                             run a cluster on this machine
-  redraft cluster create HOST:PORT...                 bootstrap a cluster from nodes started with --await-cluster
-  redraft health | status | members                   show cluster health, node status or membership (also --json)
-  redraft top                                         show a live view of nodes and their load
-  redraft transactions                                list undecided cross-shard transactions and their keys
-  redraft config get [PATTERN...] | set NAME VALUE    compare or change settings on all nodes
-  redraft check perf                                  measure write throughput and latency
-  redraft remove | promote | transfer-leader NODE     remove a node, promote a learner, or transfer leadership
-  redraft leave                                       remove the queried node from the cluster
-  redraft replace OLD NEW                             replace one node with another
-  redraft shards | balance-leaders                    list shards; transfer them to their preferred leaders
-  redraft move SLOTS SHARD | moves                    migrate slots online; list migrations
-  redraft cancel MOVE... | cancel --all               cancel slot migrations
-  redraft split SHARD [--into PARTS] | merge SHARD OTHER
-                                                      split or merge shards online
-  redraft unsplit [SHARD] [--all] [--force]           undo a shard's last split, or all splits
-  redraft rebalance [--dry-run]                       balance replicas across nodes and keys across shards
-  redraft replicas SHARD NODE...                      place a shard's replicas on these nodes
-  redraft table [VERSION] | diff OLD NEW              show the cluster metadata; compare two versions
-  redraft import FILE | redis://HOST                  import an RDB file, an AOF or a running Redis
-  redraft export --rdb FILE                           export all data to an RDB file
-  redraft backup --to DIR [--follow]                  take a backup; archive the log for point-in-time restore
-  redraft restore --from DIR --dir NEW [--at TIME]    create a cluster from a backup
-  redraft standby follow | status | switchover | promote | rejoin
-                                                      keep a live copy in another cluster, and fail over to it
-  redraft changes SHARD [--from INDEX] [--follow]     print a shard's committed writes in order
-  redraft log dump DIR                                print a stopped node's Raft log
-  redraft image dump DIR                              print a stopped node's on-disk keys
-  redraft repair DIR                                  salvage a corrupt data directory
-  redraft recover --dir DIR                           force a new cluster after a permanent loss of quorum
-  redraft zone NODE                                   in a Kubernetes pod, print the zone of a machine
-  redraft completion bash | zsh | fish                print a shell completion script
-  redraft --version
-  redraft --help
-"""
 
 HELP = ("-h", "--help", "help")
 LISTINGS = (
@@ -108,20 +69,43 @@ def _run(words: list[str]) -> int:
         raise UserError(
             "the command comes before its flags, as in redraft health -h HOST; see redraft --help", EXIT_USAGE
         )
-    if not words or words[0] in HELP:
-        print(USAGE, end="")
+    if words and words[0] in HELP:
+        words = _help_request(words[1:])
+    if not words:
+        print(overview.help_text())
         return 0
     if words[0] in VERSION:
         print(f"redraft {__version__}")
         return 0
+    _check_spelling(words)
     if words[0] in MODULES:
         run: Callable[[list[str]], int] = import_module(f"redraft.cli.commands.{MODULES[words[0]]}").run
         return run(words[1:])
     from redraft.cli.commands import cluster
 
-    if words[0] in cluster.COMMANDS:
-        return cluster.run(words[0], words[1:])
-    raise UserError(f"unknown command '{words[0]}'; see redraft --help", exit_code=EXIT_USAGE)
+    return cluster.run(words[0], words[1:])
+
+
+def _help_request(topic: list[str]) -> list[str]:
+    """The command line that prints the help on a command and its verb; empty for the overview. Other words are
+    dropped, so that nothing can run."""
+    if not topic or topic[0].startswith("-") or topic[0] in (*HELP, *VERSION):
+        return []
+    name, *rest = topic
+    has_verb = name in overview.COMMANDS and overview.COMMANDS[name].verbs and rest and rest[0].isalpha()
+    return [name, rest[0], "--help"] if has_verb else [name, "--help"]
+
+
+def _check_spelling(words: list[str]) -> None:
+    """Raise UserError for an unknown command or a misspelled verb. The command's parser refuses other wrong verbs."""
+    name, *rest = words
+    if name not in overview.COMMANDS:
+        suggestion = did_you_mean(overview.nearest_command(name))
+        raise UserError(f"unknown command '{name}'{suggestion}; see redraft --help", EXIT_USAGE)
+    verbs = overview.COMMANDS[name].verbs
+    if rest and rest[0].isalpha() and rest[0] not in verbs and (verb := nearest(rest[0], verbs)):
+        suggestion = did_you_mean(f"{name} {verb}")
+        raise UserError(f"unknown command '{name} {rest[0]}'{suggestion}; see redraft help {name}", EXIT_USAGE)
 
 
 if __name__ == "__main__":

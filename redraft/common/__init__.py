@@ -7,5 +7,5 @@
 | Parsing as Redis does | `glob`, `integers` |
 | Other parsing | `addresses`, `certificate_dates`, `text_parser` |
 | Data types for monitoring | `metric`, `request_latency`, `activity` |
-| Logs and reports | `log_throttle`, `plural`, `key_prefix` |
+| Logs and reports | `log_throttle`, `plural`, `spelling`, `key_prefix` |
 """

@@ -28,7 +28,7 @@ def redact_line(name: str, values: Sequence[str], separator: str = " ") -> str:
     is_known = key in _NAMES
     if not is_known and (shown_name := _redact_name(name, has_no_value=not values)) != name:
         return shown_name
-    is_secret = key in _SECRET_NAMES if is_known else _resembles_secret(key)
+    is_secret = key in _SECRET_NAMES if is_known else resembles_secret(key)
     shown: list[str] = []
     for value in values:
         is_own_value = is_known and not shown and not _WORD_BREAK.search(value)
@@ -39,7 +39,8 @@ def redact_line(name: str, values: Sequence[str], separator: str = " ") -> str:
     return name + separator + " ".join(shown) if shown else name
 
 
-def _resembles_secret(key: str) -> bool:
+def resembles_secret(key: str) -> bool:
+    """Whether a lower-case word may be the name of an option that takes a password, however it is spelled."""
     return bool(_SECRET_HINT.search(key) or difflib.get_close_matches(key, _SECRET_NAMES, 1, 0.75))
 
 

@@ -20,6 +20,7 @@ from __future__ import annotations
 import hashlib
 import os
 import re
+import textwrap
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any
@@ -64,6 +65,7 @@ _FAILED = "ERR CONFIG SET failed (possibly related to argument '%s') - %s"
 _IMMUTABLE = "can't set immutable config"
 _NO_FILE = "ERR The server is running without a config file"
 _NOT_WRITTEN = "ERR Rewriting config file: %s"
+_HELP_COLUMNS, _HELP_INDENT = 100, 38
 _POWER_LOSS = {"everysec": "the last second of acknowledged writes", "no": "any number of acknowledged writes"}
 
 
@@ -584,7 +586,7 @@ class Settings:
                 continue
             option = BY_NAME.get(ALTERNATE_SPELLINGS.get(line.name, line.name))
             if option is None:
-                raise line.error(explain_unknown(line.name))
+                raise line.error(explain_unknown(line.name, is_in_file=bool(line.file)))
             words = line.words
             if option.kind.is_multi_valued and len(words) == 1:
                 words = tuple(split_argument(option.kind, words[0]))
@@ -686,20 +688,18 @@ def _command_line(words: Sequence[str]) -> list[Line]:
     return lines
 
 
-def help_text() -> str:
-    """Format the options for `redraft server --help`: name, default and first sentence of the help text."""
-    out: list[str] = []
-    for section in SECTIONS:
-        rows = [
-            option
-            for option in OPTIONS
-            if option.section == section and not option.ignored_reason and not option.hidden
-        ]
-        if rows:
-            out.append(f"\n{section}:\n")
-        for option in rows:
-            sentence = option.help.split(". ")[0].rstrip(".")
-            default = " ".join(quote(word) for word in option.default)
-            head = f"  --{option.name} {default}"
-            out.append(f"{head:<36}  {sentence}\n" if len(head) <= 36 else f"{head}\n{'':<36}  {sentence}\n")
-    return "".join(out)
+def help_text(common: Sequence[str] = ()) -> str:
+    """Format the options for `redraft server --help`: first those named in `common`, then the others by section."""
+    others = [option for option in OPTIONS if not (option.ignored_reason or option.hidden or option.name in common)]
+    sections = {"Common options": [BY_NAME[name] for name in common]}
+    sections |= {section: [option for option in others if option.section == section] for section in SECTIONS}
+    return "".join(f"\n{title}:\n{''.join(map(_option_help, rows))}" for title, rows in sections.items() if rows)
+
+
+def _option_help(option: Option) -> str:
+    """The lines with an option's name, its default and the first sentence of its help text."""
+    head = f"  --{option.name} {' '.join(map(quote, option.default))}  "
+    sentence = option.help.split(". ")[0].rstrip(".")
+    lines = textwrap.wrap(sentence, _HELP_COLUMNS - _HELP_INDENT, break_on_hyphens=False)
+    text = textwrap.indent("\n".join(lines), " " * _HELP_INDENT) + "\n"
+    return head + text[len(head) :] if len(head) <= _HELP_INDENT else f"{head.rstrip()}\n{text}"

@@ -86,12 +86,6 @@ def test_valid_addresses_are_parsed() -> None:
     assert split_address("[::1]:6379") == split_address("::1:6379") == ("::1", 6379)
 
 
-def test_every_command_is_in_the_help(redraft: Callable[..., Any]) -> None:
-
-    text = redraft("--help").out
-    assert [name for name in (*MODULES, *COMMANDS) if name not in text] == []
-
-
 VERBS = {
     "config": ["get", "set"],
     "cluster": ["create"],

@@ -57,6 +57,16 @@ def test_invalid_input_changes_nothing(at: str) -> None:
         assert change(*words, at) == (4, ["unchanged"] * 3)
     assert values("timeout", at) == {"0": [1, 2, 3]}
     assert redraft("config", "get", "nosuch", at) == (4, "redraft: no setting matches nosuch\n")
+    for line, expected, suggestion in (
+        ("get maxmemroy", 4, "no setting matches maxmemroy (did you mean 'maxmemory'?)"),
+        ("get hz maxmemroy", 0, "no setting matches maxmemroy (did you mean 'maxmemory'?)"),
+        ("set hz 10 MaxMemroy 1", 4, "'MaxMemroy' (did you mean 'maxmemory'?)"),
+        ("unset auto-spilt", 4, "(did you mean 'auto-split'?)"),
+        ("get requirepas hunter2", 4, "(did you mean 'requirepass'?)"),
+        ("set requirepass two hunter2 words", 4, "CONFIG SET - '***'"),
+    ):
+        status, output = redraft("config", *line.split(), at)
+        assert (status, suggestion in output, "hunter2" in output) == (expected, True, False), output
     for words in (["requirepass", "x", "sesame"], ["requirepass", "--sesame"]):
         status, output = redraft("config", "set", *words, at)
         assert (status, "sesame" in output) == (2, False)

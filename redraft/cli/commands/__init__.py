@@ -1,7 +1,8 @@
 """The subcommands of `redraft`. Each module in `MODULES` provides `run(arguments)` and `build_parser()`.
 
 `run` parses the arguments, does the work, prints the result and returns the exit status. `completion` generates the
-shell completion from the parsers. Start with `check` for a small example.
+shell completion from the parsers. `overview` groups the subcommands for the help, and a new one needs an entry there.
+Start with `check` for a small example.
 
 `cluster` has the other subcommands, which inspect and administer a running cluster. It passes the longer ones to
 `leaders`, `replicas`, `slots` and `transactions`. The subcommand `redraft cluster` itself is in `create`. `archiver` is

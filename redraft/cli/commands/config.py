@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import re
 import sys
 from contextlib import suppress
 from enum import StrEnum
@@ -18,7 +19,7 @@ from typing import Any
 
 import msgspec
 
-from redraft.cli.common.client import Connector, add_node_options, credentials_of, pairs, tls_of
+from redraft.cli.common.client import Connector, RefusedError, add_node_options, credentials_of, pairs, tls_of
 from redraft.cli.common.member_connections import Member, connect_members
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.tables import format_cell, format_gateways, format_table
@@ -26,10 +27,13 @@ from redraft.cluster.agreement import gateway_reports, name_reporters, not_for_g
 from redraft.cluster.reports import NodeReport
 from redraft.cluster.view import GatewaySummary
 from redraft.common.addresses import REDACTED, redact
+from redraft.common.spelling import did_you_mean
 from redraft.config.file import quote
 from redraft.config.options import BY_NAME
+from redraft.config.redaction import resembles_secret
 from redraft.config.scalar_types import Secret
 from redraft.config.sharing import CLUSTER_ONLY, SHARED
+from redraft.config.unknown_options import nearest_option
 from redraft.errors import EXIT_REFUSED, EXIT_UNREACHABLE, UserError
 
 EXIT_INCOMPLETE = 1
@@ -153,7 +157,12 @@ def _get(members: list[Member], options: argparse.Namespace) -> int:
     by_node = _read(members, options.patterns or ["*"])
     names = sorted({*chain.from_iterable(by_node.values())})
     if not names:
-        raise UserError(f"no setting matches {' '.join(options.patterns)}", exit_code=EXIT_REFUSED)
+        typed = " ".join(_safe_name(pattern, options.patterns) for pattern in options.patterns)
+        suggestion = next(filter(None, map(_suggest, options.patterns)), "")
+        raise UserError(f"no setting matches {typed}{suggestion}", exit_code=EXIT_REFUSED)
+    for pattern in options.patterns:
+        if pattern.lower() not in names and (suggestion := _suggest(pattern)):
+            _warn(f"no setting matches {_safe_name(pattern, options.patterns)}{suggestion}")
     reports = _reports(members)
     gateways, compared = gateway_reports(reports), SHARED - not_for_gateways(reports)
     settings: list[dict[str, Any]] = []
@@ -239,6 +248,9 @@ def _set(members: list[Member], options: argparse.Namespace) -> int:
             stored = _shared(changes) if is_stored else {}
             outcomes |= {member.id: Outcome.SAVED for member in targets if _rewrite(member, stored)}
         status = EXIT_REFUSED if {*outcomes.values()} <= {Outcome.UNCHANGED, Outcome.REVERTED} else EXIT_INCOMPLETE
+    for member in members:
+        if isinstance(member.error, RefusedError):
+            member.error = _explain_unknown(member.error, options.changes[::2], options.changes)
     names, outdated = {_canonical(name) for name, _ in changes}, []
     if names & {*SECRETS, "requirepass"} and {*outcomes.values()} & {Outcome.CHANGED, Outcome.SAVED}:
         outdated = _name_outdated_gateways(_reports(targets))
@@ -256,10 +268,36 @@ def _set(members: list[Member], options: argparse.Namespace) -> int:
 def _unset(members: list[Member], options: argparse.Namespace) -> int:
     if (client := next((each.client for each in members if each.client is not None), None)) is None:
         raise next(member.error for member in members if member.error)
-    client("REDRAFT", "UNCONFIGURE", *options.names)
+    try:
+        client("REDRAFT", "UNCONFIGURE", *options.names)
+    except RefusedError as error:
+        raise _explain_unknown(error, options.names, options.names) from None
     text = f"removed {', '.join(options.names)}; a node's own configuration still applies"
     print(json.dumps({"removed": options.names}) if options.json else text)
     return 0
+
+
+def _suggest(name: str) -> str:
+    """The suffix of an error that suggests a setting; empty for a known name or a pattern. The nodes decide whether a
+    name is valid, since they may be newer than this command."""
+    is_pattern = any(char in name for char in "*?[")
+    return "" if is_pattern or name.lower() in BY_NAME else did_you_mean(nearest_option(name))
+
+
+def _safe_name(unknown: str, words: list[str]) -> str:
+    """An unknown name as a message may quote it. If any of the command's `words` is about a password, the name may be a
+    misplaced part of that."""
+    return REDACTED if any(resembles_secret(word.lower()) for word in words) else unknown
+
+
+def _explain_unknown(error: UserError, names: list[str], words: list[str]) -> UserError:
+    """If a node's refusal quotes one of `names` that is unknown, make it safe to print and add a suggestion."""
+    for name in names:
+        quoted = re.search(re.escape(f"'{name}'"), str(error), re.IGNORECASE)
+        if quoted and name.lower() not in BY_NAME:
+            text = str(error).replace(quoted[0], f"'{_safe_name(name, words)}'")
+            return UserError(text + _suggest(name), error.exit_code)
+    return error
 
 
 def _canonical(name: str) -> str:

@@ -19,15 +19,25 @@ from redraft.server.system.logs import start_logging
 _HEAD = """\
 usage: redraft server [CONFIG-FILE | -] [--OPTION VALUE ...] [--check-config | --print-config]
 
-Runs a node: by default a durable one on 127.0.0.1:6379. The options are those of the configuration file and take
-precedence over it; conf/redraft.conf explains them all.
+Runs a node: by default a durable one on 127.0.0.1:6379. For a cluster, start each node with
+--await-cluster and the same --cluster-secret, then run redraft cluster create. Add nodes later
+with --join.
 
-  --check-config                        validate the configuration and exit
-  --print-config                        print all options as a configuration file, including passwords
+The options are those of the configuration file and take precedence over it. Each is shown with its
+default; conf/redraft.conf explains them all.
+
+  --check-config                      Validate the configuration and exit
+  --print-config                      Print all options as a configuration file, including passwords
 """
+COMMON_OPTIONS = (
+    "port", "bind", "dir", "requirepass", "recommended", "http-port", "logfile", "cluster-secret", "await-cluster",
+    "join", "announce-address", "gateway",
+)  # fmt: skip
+"""The options that the help lists first."""
 _EXAMPLES = """
 examples:
   redraft server --port 7001 --dir data --requirepass secret
+  redraft server /etc/redraft.conf --join db1:6379
   redraft server --gateway db1:6379,db2:6379 --cluster-secret secret
   redraft server /etc/redraft.conf --check-config
 """
@@ -51,7 +61,7 @@ def build_parser() -> Parser:
 def run(words: list[str]) -> int:
     """Run a node until it is stopped, and return the exit status."""
     if _wants_help(words):
-        print(_HEAD + help_text() + _EXAMPLES, end="")
+        print(_HEAD + help_text(COMMON_OPTIONS) + _EXAMPLES, end="")
         return 0
     stop_with_parent()  # first, since a parent that dies may leave an incomplete configuration
     settings = Settings.from_command_line([word for word in words if word not in (CHECK, PRINT)])
