@@ -7,8 +7,8 @@ random keys, and checks every reply. After each stage, the replicas' digests mus
     tools/drill keys --millions 2 --capacity-mb 300
     tools/drill keys --millions 20 --capacity-mb 1024 --directory /var/tmp
 
-The second takes three hours on two cores. To run it in parts, add `--keep DIR --until STAGE`, and later repeat the
-command with the same directory.
+The second takes over three hours on two cores. With `--grow`, one node is filled and the others then join it, which is
+faster there. To run it in parts, add `--keep DIR --until STAGE`, and later repeat the command with the same directory.
 
 The exit status is 1 if any data differs, or if a node's peak RSS exceeds its capacity and the runtime's allowance.
 """
@@ -154,7 +154,7 @@ class Drill(ThreeNodes):
         """Run and check one stage. The peak RSS is the maximum since the start of each process."""
         self.peak_rss_bytes = self.requests = 0
         began, is_done = time.monotonic(), threading.Event()
-        if stage in (self.fill, self.restore):  # these need keys that do not change
+        if stage in (self.fill, self.grow, self.restore):  # these need keys that do not change
             stage()
         else:
             failures: list[BaseException] = []
@@ -211,6 +211,7 @@ def main(argv: list[str]) -> int:
     )
     parser.add_argument("--millions", type=positive(float), default=20, help="number of keys (default %(default)s)")
     parser.add_argument("--capacity-mb", type=positive(int), default=1024, help="of each node (default %(default)s)")
+    parser.add_argument("--grow", action="store_true", help="fill one node, and then add the other two")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="keep the data here, and continue an earlier run")
     parser.add_argument("--until", choices=STAGES, default=STAGES[-1], help="the last stage (default %(default)s)")
     add_directory_option(parser)
@@ -230,7 +231,8 @@ def main(argv: list[str]) -> int:
             for stage in STAGES[: STAGES.index(options.until) + 1]:
                 if stage not in results:
                     (drill.directory / STATE_FILE).unlink(missing_ok=True)
-                    results[stage] = drill.run_stage(getattr(drill, stage))
+                    run = drill.grow if stage == "fill" and options.grow else getattr(drill, stage)
+                    results[stage] = drill.run_stage(run)
                     drill.save(results)
                 print_stage(stage, results[stage], is_ok=results[stage]["peak_rss_mb"] <= max_rss_mb)
     write_json(options.json, results)

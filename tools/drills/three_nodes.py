@@ -70,6 +70,8 @@ class ThreeNodes(ABC):
         self.servers: dict[int, Server] = {}
         self.peak_rss_bytes = self.peak_resident_bytes = 0
         self._shards: list[Any] = []
+        self._leader = 2
+        """The node that gets the writes."""
 
     def start(self, node: int, *options: str) -> None:
         server = self.servers[node] = Server(
@@ -99,7 +101,7 @@ class ThreeNodes(ABC):
         return f"127.0.0.1:{self.ports[node]}"
 
     def write(self, commands: list[list[bytes]]) -> list[Any]:
-        return execute(self.servers[2], commands)
+        return execute(self.servers[self._leader], commands)
 
     @contextmanager
     def stopping(self) -> Iterator[None]:
@@ -130,6 +132,21 @@ class ThreeNodes(ABC):
         self.write([[b"DBSIZE"]])
         redraft("transfer-leader", 2, "-a", self.address(2))  # a follower forwards only one socket read at a time
         self.load()
+
+    def grow(self) -> None:
+        """Instead of `fill`: load one node, and then let the other two join and copy its data."""
+        self.start(1, "--bootstrap")
+        self._leader = 1
+        self.load()
+        for node in (2, 3):
+            self.start(node, "--join", self.address(1))
+
+        def roles() -> list[bytes]:
+            return sorted(row[row.index(b"role") + 1] for row in ask(self.servers[1], "REDRAFT MEMBERS"))
+
+        wait_for("three voters", lambda: roles() == [b"leader", b"voter", b"voter"])
+        redraft("transfer-leader", 2, "-a", self.address(2))
+        self._leader = 2
 
     def crash(self) -> None:
         """One node misses writes, and then the others die with unflushed ones."""
