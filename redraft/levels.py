@@ -82,6 +82,7 @@ there needs one too.
 | 36    | Filters, sketches, time series and vector sets             | datatypes                                |
 | 36    | Commands and options of Redis 8.10, and CLUSTERSCAN        | commands.newer_options                   |
 | 36    | Images have a key index, so keys can spill (format 4)      | keyspace.spill                           |
+| 36    | CONFIG at a gateway reaches the members                    | features.admin.member_settings           |
 """
 
 FIRST = 1
@@ -149,6 +150,7 @@ NEWER_RDB = 36
 MODULE_TYPES = 36
 REDIS_8_10 = 36
 KEY_INDEX = 36
+GATEWAY_ADMINISTRATION = 36
 NEWEST = 36
 """The highest level this version supports."""
 

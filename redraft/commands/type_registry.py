@@ -73,6 +73,11 @@ class DataType:
     """The keyspace events that already report the deletion of a key, so that no `del` follows them."""
     preview_command: tuple[bytes, ...]
     """The command by which the web page shows a value: its name, then the arguments that follow the key."""
+    length_command: bytes = b""
+    """The command that counts a value's elements, if there is one."""
+    replace_command: tuple[bytes, ...] = ()
+    """If the preview is the whole value as text, the command that stores an edited one, in the same form as
+    `preview_command`. The text becomes its last argument."""
     import_rules: tuple[ImportRule, ...] = ()
     live_import_warning: str = ""
     """Printed when a live import from Redis first meets such a value, or a write to one."""

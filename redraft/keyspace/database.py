@@ -33,6 +33,7 @@ from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence, Sized
 from functools import partial
+from heapq import nlargest
 from itertools import chain, islice
 from operator import getitem
 from random import Random
@@ -427,6 +428,13 @@ class Database:
         """A uniformly random key, which may be expired, or None if the database is empty."""
         return self.order.random(random) if self.size else None
 
+    def large_keys(self, count: int) -> list[bytes]:
+        """The keys of the `count` largest paged values, and of up to as many that are about to be paged."""
+        footprint = self.footprint
+        footprint.count_large(self.resident)
+        largest = nlargest(count, footprint.paged, key=footprint.paged.__getitem__)
+        return [*dict.fromkeys([*largest, *islice(footprint.resized, count)])]
+
     def prepare_repeatable_draws(self) -> None:
         """Make `random_key` independent of the order of earlier changes, which a rollback does not restore."""
         self.order.close_run()
@@ -435,6 +443,10 @@ class Database:
     def sample(self, random: Random, count: int) -> list[bytes]:
         """Draw about `count` keys almost uniformly, with replacement; none if the database is empty."""
         return self.order.draw(random, count)
+
+    def independent_sample(self, random: Random, count: int) -> list[bytes]:
+        """Like `sample`, but the keys of two calls are unrelated, as estimates need. This may wait for the disk."""
+        return self.sample(random, count)
 
     def skip_samples(self, random: Random, slots: Collection[int]) -> bool:
         """Let the next sample's spilled keys begin outside these slots, and return whether that skips any.

@@ -365,3 +365,22 @@ class SessionContext(CallContext):
         return node.clients.gatherer.gather(
             session, operation, request, merge, others, may_block=not self.in_transaction
         )
+
+    def gather_from_data[R, P](
+        self, operation: NodeOperation[R, P], request: R, merge: Callable[[list[P]], Any]
+    ) -> Any:
+        """Like `gather`, for an operation on stored data. A gateway has none, and runs it on the members instead."""
+        node = self.node
+        if not node.is_gateway:
+            return self.gather(operation, request, merge)
+        members = node.network.members.reachable()
+        return node.clients.gatherer.gather(
+            self.session, operation, request, merge, members, may_block=not self.in_transaction, runs_here=False
+        )
+
+    def reply_after(self, start: Callable[[Callable[[], None]], None], reply: Callable[[], Any]) -> Any:
+        """Return `reply()`, or a placeholder for it, once `start` has called the function that it gets. An internal
+        session cannot wait, and gets the reply at once."""
+        if self.session.is_internal:
+            return reply()
+        return self.node.clients.gatherer.reply_after(self.session, start, reply, may_block=not self.in_transaction)

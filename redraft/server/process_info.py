@@ -94,7 +94,8 @@ class ProcessUsage:
     def sample_usage(self, node: Node) -> None:
         """Sample the command rate and the RSS, once per second."""
         recorder = node.stats.recorder
-        node.stats.counters.sample(node.monotonic_ms(), recorder.commands_processed(), recorder.duplicate_commands())
+        duplicates = recorder.duplicates.commands(), recorder.remote_duplicates.commands()
+        node.stats.counters.sample(node.monotonic_ms(), recorder.commands_processed(), *duplicates)
         self.peak_rss_bytes = max(self.peak_rss_bytes, self.rss_bytes())
 
 

@@ -82,7 +82,7 @@ def run(words: list[str]) -> int:
     options = parser.parse_args(words)
     if options.every is not None and not options.follow:
         parser.error("--every needs --follow")
-    connector = Connector(options.node_address, credentials_of(options), tls_of(parser, options))
+    connector = Connector(options.node_address, credentials_of(options), tls_of(parser, options), needs_member=True)
     with opened(options.to, create=True) as store:
         writer, reporter = BackupWriter(Source(connector), store, options.limit * 1e6), _Reporter(as_json=options.json)
         scheduler = BackupScheduler(store, Source(connector), writer, reporter, keep=options.keep)

@@ -101,7 +101,7 @@ def run(words: list[str]) -> int:
     options = parser.parse_args(words)
     path = output_path(options.rdb)
     tls = tls_of(parser, options)
-    connector = Connector(options.node_address, credentials_of(options), tls)
+    connector = Connector(options.node_address, credentials_of(options), tls, needs_member=True)
     with connector() as node:
         require_sharding(node, "export")
         table, cluster_id = _table(node), _cluster_id(node)

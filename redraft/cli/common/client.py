@@ -384,8 +384,12 @@ class Connector:
     """Opens connections to the nodes given by the user, falling back to the other members of their cluster. It prompts
     for the password once, and reports each unreachable node once."""
 
-    def __init__(self, addresses: str, credentials: Credentials | str, tls: TlsProvider | None) -> None:
+    def __init__(
+        self, addresses: str, credentials: Credentials | str, tls: TlsProvider | None, *, needs_member: bool = False
+    ) -> None:
+        """With `needs_member`, an address of a gateway stands for the members of its cluster."""
         self.addresses = addresses
+        self._needs_member = needs_member
         self.timeout_seconds = TIMEOUT_SECONDS
         self._credentials = credentials
         self._tls = tls
@@ -408,6 +412,9 @@ class Connector:
         if not address:
             with suppress(RefusedError):
                 self._others, self._incarnations = _read_members(node)
+            if self._needs_member and self.bypass_gateway(node):
+                node.close()
+                return self()
         return node
 
     def bypass_gateway(self, node: NodeClient) -> bool:

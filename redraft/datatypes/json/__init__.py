@@ -36,6 +36,7 @@ type_registry.register(
         follower_needs=Needs.JSON.value,
         removal_events=(b"json.del",),
         preview_command=(b"JSON.GET",),
+        replace_command=(b"JSON.SET", b"$"),
         import_rules=(importing.KEEP_EMPTIED_DOCUMENTS,),
     )
 )

@@ -35,6 +35,7 @@ type_registry.register(
         redis_commands=rdb_form.redis_commands,
         follower_needs=(Needs.MODULES | Needs.OWN_FORMAT).value,
         preview_command=(b"VRANGE", b"-", b"+", b"100"),
+        length_command=b"VCARD",
         live_import_warning="Redis 8.8.0 does not replicate a VADD that replaces an element of a vector set, so the "
         "target misses such updates: stop them during the import",
     )

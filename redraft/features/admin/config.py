@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from types import NoneType
 from typing import Any
@@ -17,7 +17,9 @@ from redraft.config.options import BY_NAME, FOR_CONFIG, Option
 from redraft.config.scalar_types import Secret
 from redraft.error_codes import LEVEL_TOO_LOW
 from redraft.errors import CommandError
+from redraft.features.admin.member_settings import belongs_to_members, read_settings
 from redraft.features.feeds.feeds import Feeds
+from redraft.features.monitoring.cluster_info.collector import ClusterInfo
 from redraft.features.pubsub.notifications import Notifications
 from redraft.features.users.editor import Edit
 from redraft.features.users.service import UserService
@@ -25,7 +27,7 @@ from redraft.levels import CLUSTER_SETTINGS
 from redraft.node.base.shared_config import ConfigRequest, RewriteConfig, SetConfig
 from redraft.node.node import Node, SessionContext
 from redraft.node.sessions.blocked import Blocked, WaitKind
-from redraft.node.sessions.gather import CHANGE, acknowledge, node_operation
+from redraft.node.sessions.gather import CHANGE, acknowledge, async_node_operation, node_operation
 from redraft.node.sessions.probes import READ_CONFIG
 from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.resp.reply import OK, Map
@@ -52,7 +54,16 @@ def get(context: SessionContext, argv: list[bytes]) -> Any:
     ]
     if context.node.users.why_untrusted(context.session.user):
         found = [(name, value) for name, value in found if not _may_be_secret(name)]
-    return Map([(name.encode(), os.fsencode(value)) for name, value in found])
+
+    def reply(of_members: dict[str, str]) -> Map:
+        return Map([(name.encode(), os.fsencode(of_members.get(name, value))) for name, value in found])
+
+    node = context.node
+    if not (names := [name for name, _ in found if belongs_to_members(node, name)]):
+        return reply({})
+    # The gateway's own values come first, and are shown only if no member answers.
+    members = node.network.members.reachable()
+    return context.gather(read_settings, names, lambda parts: reply(parts[min(1, len(parts) - 1)]), members)
 
 
 def _current(node: Node, option: Option) -> Any:
@@ -88,7 +99,7 @@ def set_(context: SessionContext, argv: list[bytes]) -> Any:
     local = [pair for pair in pairs if pair[0].decode("latin-1").lower() not in sharing.CLUSTER_ONLY]
     if local != pairs:
         values, level = node.settings.parse_changes(pairs, free=sharing.CLUSTER_ONLY), node.config.metadata.level
-        if not (local or context.in_transaction or node.is_gateway or level < CLUSTER_SETTINGS):
+        if not (local or context.in_transaction or level < CLUSTER_SETTINGS):
             change = _as_change(node, values)
             for name, text in change.settings.items():
                 if node.settings.declared.get(name, text) != text:
@@ -102,10 +113,51 @@ def set_(context: SessionContext, argv: list[bytes]) -> Any:
                     raise CommandError(
                         "ERR " + LEVEL_TOO_LOW.message(command=name, level=CLUSTER_SETTINGS, current=level)
                     )
-                if node.is_gateway:
-                    raise CommandError(f"ERR {name} is not available on a gateway; use a member, or redraft config set")
                 raise CommandError(f"ERR {name} changes the whole cluster; send it by itself, outside MULTI")
-    return _execute(context, SetConfig(local))
+    if not (of_members := [pair for pair in local if belongs_to_members(node, pair[0].decode("latin-1"))]):
+        return _execute(context, SetConfig(local))
+    return _set_at_members(context, of_members, local)
+
+
+def _set_at_members(
+    context: SessionContext, of_members: list[tuple[bytes, bytes]], pairs: list[tuple[bytes, bytes]]
+) -> Any:
+    """At a gateway, change `of_members` at every reachable member, and then all `pairs` here. The gateway takes the
+    members' settings too, so that it agrees with them on the shared ones."""
+    node = context.node
+    node.settings.parse_changes(pairs)
+    if any(name.lower() == b"requirepass" for name, _ in pairs):  # it may have to change the users as well
+        raise CommandError(f"ERR at a gateway, set requirepass and {of_members[0][0].decode()} in separate commands")
+
+    def finish(refusals: list[str]) -> Any:
+        if refusal := next(filter(None, refusals), ""):
+            raise CommandError(refusal)
+        node.settings.set_many(pairs)
+        _succeeded(node, SetConfig(pairs))
+        return OK
+
+    return context.gather_from_data(_set_at_member, of_members, finish)
+
+
+@async_node_operation("config-set", list[tuple[bytes, bytes]], str, CHANGE)
+def _set_at_member(node: Node, pairs: list[tuple[bytes, bytes]], respond: Callable[[str], None]) -> None:
+    """Respond with an error reply, or with an empty string."""
+    request = SetConfig(pairs)
+
+    def on_result(error: CommandError | None) -> None:
+        if error is None:
+            _succeeded(node, request)
+        respond("" if error is None else error.text)
+
+    try:
+        if node.server.shared_config is not None:
+            node.server.shared_config.submit(request, on_result)
+            return
+        node.settings.set_many(pairs)
+    except CommandError as error:
+        on_result(error)
+    else:
+        on_result(None)
 
 
 def _pairs(argv: list[bytes]) -> list[tuple[bytes, bytes]]:
@@ -167,7 +219,11 @@ def unconfigure(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_sub("CONFIG RESETSTAT", 2, since="2.0.0", summary="Reset the INFO counters", traits="in_place while_unconfirmed")
 def resetstat(context: SessionContext, argv: list[bytes]) -> Any:
-    return context.gather(_reset_statistics, None, acknowledge)
+    node = context.node
+    if not node.is_gateway:
+        return context.gather(_reset_statistics, None, acknowledge)
+    _reset_statistics.start(node, None, lambda part: None)
+    return context.reply_after(node.features[ClusterInfo].reset, lambda: OK)
 
 
 @node_operation("reset-statistics", NoneType, NoneType, CHANGE)

@@ -18,16 +18,17 @@ from redraft.levels import FIRST, GATEWAYS
 from redraft.node.node import SessionContext
 from redraft.raft.errors import CompactedError
 
-_MEMBERS_ONLY = frozenset(
-    ("save", "bgsave", "bgrewriteaof", "failover", "cluster|failover", "cluster|migration",
-     "debug|reload", "debug|loadaof", "debug|digest", "cluster|countkeysinslot", "cluster|getkeysinslot",
-     "cluster|slot-stats")
-)  # fmt: skip
-_REDRAFT_AT_GATEWAYS = frozenset(
-    ("help", "login", "status", "report", "overview", "view", "members", "shards", "table", "transactions",
-     "standby", "stream")
-)  # fmt: skip
-"""The node commands under REDRAFT that need neither data nor membership."""
+_MEMBERS_ONLY = frozenset((
+    "failover", "cluster|failover", "cluster|migration", "cluster|countkeysinslot", "cluster|getkeysinslot",
+    "cluster|slot-stats", "debug|reload", "debug|loadaof", "debug|digest",
+))  # fmt: skip
+"""The commands that concern the replicas of the node that receives them."""
+_REDRAFT_AT_GATEWAYS = frozenset((
+    "help", "login", "status", "report", "overview", "view", "members", "shards", "table", "leaders", "transactions",
+    "standby", "stream", "remove", "replace", "replicas", "rebalance", "transfer-shard", "move", "split", "merge",
+    "unsplit", "cancel", "configure", "unconfigure",
+))  # fmt: skip
+"""The node commands under REDRAFT that need no replica. A gateway proposes changes of the metadata as a member does."""
 
 
 @command(
@@ -55,7 +56,7 @@ def gateway(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def refuse_member_commands(table: CommandTable) -> None:
-    """In a gateway's table, replace the handlers that act on a node's storage or membership."""
+    """In a gateway's table, replace the handlers that act on a node's own replicas or membership."""
     for each in [each for parent in table for each in (parent, *parent.subcommands.values())]:
         container, _, name = each.name.rpartition("|")
         is_administration = container == "redraft" and each.kind is Kind.SESSION and name not in _REDRAFT_AT_GATEWAYS

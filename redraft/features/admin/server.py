@@ -54,7 +54,7 @@ def time(context: SessionContext, argv: list[bytes]) -> Any:
     traits="after_replies while_unconfirmed",
 )  # fmt: skip
 def save(context: SessionContext, argv: list[bytes]) -> Any:
-    return context.gather(_flush, None, acknowledge_flush)
+    return context.gather_from_data(_flush, None, acknowledge_flush)
 
 
 @async_node_operation("save", NoneType, FAILURE, DISK_WORK)
@@ -89,7 +89,7 @@ def bgsave(context: SessionContext, argv: list[bytes]) -> Any:
     def reply(were_busy: list[bool]) -> Status:
         return Status(b"Background saving scheduled" if scheduled and any(were_busy) else b"Background saving started")
 
-    return context.gather(_start_flush, None, reply)
+    return context.gather_from_data(_start_flush, None, reply)
 
 
 @command(
@@ -98,7 +98,9 @@ def bgsave(context: SessionContext, argv: list[bytes]) -> Any:
     traits="while_unconfirmed",
 )  # fmt: skip
 def bgrewriteaof(context: SessionContext, argv: list[bytes]) -> Any:
-    return context.gather(_start_flush, None, lambda _: Status(b"Background append only file rewriting started"))
+    return context.gather_from_data(
+        _start_flush, None, lambda _: Status(b"Background append only file rewriting started")
+    )
 
 
 @command(
@@ -106,7 +108,7 @@ def bgrewriteaof(context: SessionContext, argv: list[bytes]) -> Any:
     summary="Return the Unix time of the last save", tips=("nondeterministic_output",),
 )  # fmt: skip
 def lastsave(context: SessionContext, argv: list[bytes]) -> Any:
-    return context.gather(_last_save_s, None, min)
+    return context.gather_from_data(_last_save_s, None, min)
 
 
 @node_operation("last-save", NoneType, int)

@@ -9,7 +9,10 @@ Start with `commands.info` for the figures of one node, or with `cluster_view` f
 | Module | Job |
 |---|---|
 | `commands` | INFO, MEMORY, SLOWLOG, LATENCY, HOTKEYS, and REDRAFT STATUS and similar subcommands |
-| `info_sections` | The INFO sections that Redis does not have |
+| `redis_sections`, `info_sections` | The INFO sections that Redis has, and the others |
+| `cluster_info` | Makes INFO at a gateway describe the cluster |
+| `usage` | Samples the keys and the traffic, and lists the clients, for the web page |
+| `everyone` | Sends a query to all members and gateways |
 | `info_merge` | Combines the INFO fields of the processes behind a shared port |
 | `metrics` | The Prometheus metrics (docs/reference/metrics.md) |
 | `readiness` | Whether the node should receive clients, for `/readyz` |

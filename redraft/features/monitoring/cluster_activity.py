@@ -15,6 +15,7 @@ from redraft.cluster.slot_moves import SlotMove
 from redraft.commands.statistics import LATENCY_BUCKETS
 from redraft.common.activity import INTERVAL_SECONDS, MAX_SAMPLES, Activity, Migration, Point
 from redraft.common.request_latency import summarize
+from redraft.features.monitoring.everyone import ask_everyone
 from redraft.features.monitoring.history import Buckets, History, Sample, cluster_time_ms, interval_at
 from redraft.ids import NodeId
 from redraft.node.node import Node
@@ -50,13 +51,13 @@ class ClusterActivity:
         """The merged `_samples`."""
         node.network.queries.serve(ACTIVITY, self._report)
 
-    def gather(self, on_done: Callable[[Activity], object]) -> None:
-        """Query all members and connected gateways, and call `on_done` with the result."""
+    def gather(self, on_done: Callable[[Activity], object], only: NodeId | None = None) -> None:
+        """Query all members and gateways, and call `on_done` with the result. Its points describe the whole cluster,
+        or `only` one node."""
         node = self._node
         members = sorted({node.id, *node.config.metadata.nodes})
         known = {member: interval for interval in sorted(self._samples) for member in self._samples[interval]}
-        asked = [*members, *node.peers.gateways()]
-        node.network.queries.ask(ACTIVITY, known, asked, lambda reports: on_done(self._merge(members, reports)))
+        ask_everyone(node, ACTIVITY, known, lambda reports: on_done(self._merge(members, reports, only)))
 
     def _report(self, sender: NodeId, known: dict[NodeId, int]) -> Report:
         node, moves = self._node, self._node.config.metadata.moves
@@ -69,19 +70,33 @@ class ClusterActivity:
             ],
         )
 
-    def _merge(self, members: list[NodeId], reports: dict[NodeId, Report]) -> Activity:
+    def _merge(self, members: list[NodeId], reports: dict[NodeId, Report], only: NodeId | None) -> Activity:
         now_ms = cluster_time_ms(self._node)
         self._store(reports, interval_at(now_ms - SAMPLING_DELAY_MS))
-        expected = {*self._node.config.metadata.nodes}
         return Activity(
             now_ms,
-            [
-                point if self._samples[interval].keys() >= expected else point._replace(is_partial=True)
-                for interval, point in sorted(self._points.items())
-            ],
+            self._cluster_points() if only is None else self._node_points(only),
             self._merge_migrations(reports.values()),
-            [member for member in members if member not in reports],
+            [member for member in (members if only is None else [only]) if member not in reports],
         )
+
+    def _cluster_points(self) -> list[Point]:
+        expected = {*self._node.config.metadata.nodes}
+        return [
+            point if self._samples[interval].keys() >= expected else point._replace(is_partial=True)
+            for interval, point in sorted(self._points.items())
+        ]
+
+    def _node_points(self, node: NodeId) -> list[Point]:
+        """One node's points, whose throughput includes the commands that it has only forwarded."""
+        points = []
+        for interval, samples in sorted(self._samples.items()):
+            if (sample := samples.get(node)) is not None:
+                point = _point(interval, [sample])
+                points.append(
+                    point._replace(commands_per_second=sample.handled_per_second or point.commands_per_second)
+                )
+        return points
 
     def _store(self, reports: dict[NodeId, Report], newest: int) -> None:
         """Add the reported samples, and keep the hour that ends with the interval `newest`."""

@@ -19,6 +19,7 @@ from redraft.cluster.view_assembly import FREE_PERCENT, assemble_view
 from redraft.common.addresses import is_loopback, is_wildcard, join_address, split_address
 from redraft.common.certificate_dates import expiry_warnings
 from redraft.common.request_latency import LatencySummary
+from redraft.features.monitoring.everyone import GATEWAY_TIMEOUT_MS
 from redraft.features.monitoring.members import member_statuses, peer_positions
 from redraft.features.monitoring.readiness import indexing_problem
 from redraft.features.standby.info import replication_report
@@ -36,8 +37,6 @@ from redraft.sharding.transactions.status import MAX_UNDECIDED_MS, oldest_undeci
 REPORT = QueryKind("report", NoneType, NodeReport)
 LATENCY = QueryKind("request-latency", NoneType, dict[str, LatencySummary])
 """What older members ask a gateway instead of its report."""
-GATEWAY_TIMEOUT_MS = 200
-"""A vanished gateway must not hold up the view for long."""
 
 
 def serve_reports(node: Node) -> None:

@@ -40,11 +40,14 @@ class Sample(msgspec.Struct, frozen=True, array_like=True):
     lag_entries: int
     clients: int
     requests: dict[str, Latencies] = {}
+    handled_per_second: float | None = None
+    """The commands that this node has executed or forwarded. Older versions do not report it."""
 
 
 class _Counters(NamedTuple):
     time_ns: int
     commands: int
+    handled_commands: int
     command_ns: Counter[int]
     fsync_us: Counter[int]
     tick_us: Counter[int]
@@ -107,6 +110,7 @@ class History:
             self._max_lag(),
             census.clients - census.traits[Trait.HTTP],
             {kind: each - before.requests[kind] for kind, each in now.requests.items()},
+            (now.handled_commands - before.handled_commands) / seconds,
         )
 
     def _max_lag(self) -> int:
@@ -130,6 +134,7 @@ class History:
         return _Counters(
             node.clock.monotonic_ns(),
             node.stats.recorder.distinct_commands(),
+            node.stats.recorder.handled_commands(),
             _total(
                 [command.statistics.latency_buckets for command in called(node.table) if "admin" not in command.flags]
             ),
@@ -140,7 +145,9 @@ class History:
 
     def _on_reset(self) -> None:
         """Restart the interval at CONFIG RESETSTAT, which is about to zero the command statistics."""
-        self._counters = self._read_counters()._replace(commands=0, command_ns=Counter(), requests=merge_latencies([]))
+        self._counters = self._read_counters()._replace(
+            commands=0, handled_commands=0, command_ns=Counter(), requests=merge_latencies([])
+        )
 
 
 def _total(histograms: Iterable[Sequence[int]]) -> Counter[int]:

@@ -26,12 +26,14 @@ def hit_rate(hits: int, misses: int) -> float:
 
 def derive_fields(fields: dict[str, Any]) -> dict[str, Any]:
     """Return the section with its ratios and human-readable sizes."""
-    used, rss = fields["used_memory"], fields["used_memory_rss"]
+    used = fields["used_memory"]
+    # Redis's `used_memory` includes the server itself. Here only `allocator_allocated` does.
+    fragmentation = f"{fields['used_memory_rss'] / (fields['allocator_allocated'] or 1):.2f}"
     return fields | {
         **{name: human(fields[name.removesuffix("_human")]) for name in fields if name.endswith("_human")},
         "used_memory_peak_perc": f"{100 * used / (fields['used_memory_peak'] or 1):.2f}%",
         "used_memory_dataset_perc": f"{100 * fields['used_memory_dataset'] / (used or 1):.2f}%",
-        "allocator_frag_ratio": f"{rss / (fields['allocator_allocated'] or 1):.2f}",
-        "mem_fragmentation_ratio": f"{rss / (used - fields['value_cache_cold_bytes'] or 1):.2f}",
+        "allocator_frag_ratio": fragmentation,
+        "mem_fragmentation_ratio": fragmentation,
         "value_cache_hit_rate": f"{hit_rate(fields['value_cache_hits'], fields['value_cache_misses']):.4f}",
     }

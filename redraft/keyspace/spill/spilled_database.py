@@ -242,6 +242,9 @@ class SpilledDatabase(Database):
             self.spill.orders.sample_spilled(random, on_disk) if on_disk else []
         )
 
+    def independent_sample(self, random: Random, count: int) -> list[bytes]:
+        return self._neighbors(random, count) if self.size else []
+
     def skip_samples(self, random: Random, slots: Collection[int]) -> bool:
         return bool(self.spilled) and self.spill.orders.skip_samples(random, slots)
 

@@ -104,6 +104,10 @@ class Members:
         """Whether a peer has an outbound link and is not silent on its inbound link. True for this node itself."""
         return node == self._node.id or (self._peers.linked(node) and node not in self._inbound.silent)
 
+    def reachable(self) -> list[NodeId]:
+        """The reachable members, which include this node unless it is a gateway."""
+        return sorted(filter(self.is_reachable, self._node.config.metadata.nodes))
+
     def stall_of(self, node: NodeId) -> str:
         """The cause of a stall beyond `node-stall-timeout` (`STALL_CAUSES`); empty if none is known."""
         if node == self._node.id:

@@ -124,15 +124,15 @@ def acknowledge_flush(failures: Sequence[str | None]) -> Any:
 class _Gathering[P]:
     """The parts of one call."""
 
-    def __init__(self, merge: Callable[[list[P]], Any]) -> None:
+    def __init__(self, merge: Callable[[list[P]], Any], *, has_local_part: bool = True) -> None:
         self._merge = merge
-        self._local: list[P] = []
+        self._local: list[P] | None = None if has_local_part else []
         self._remote: list[P] | None = None
         self._silent: list[NodeId] = []
         self.on_complete: Callable[[], None] | None = None
 
     def add_local(self, part: P) -> None:
-        self._local.append(part)
+        self._local = [part]
         self._notify()
 
     def add_remote(self, parts: list[P], silent: list[NodeId]) -> None:
@@ -141,7 +141,7 @@ class _Gathering[P]:
         self._notify()
 
     def is_complete(self) -> bool:
-        return bool(self._local) and self._remote is not None
+        return self._local is not None and self._remote is not None
 
     def _notify(self) -> None:
         if self.on_complete is not None and self.is_complete():
@@ -151,8 +151,10 @@ class _Gathering[P]:
     def reply(self) -> Any:
         if self._silent:
             return CommandError(f"ERR node {self._silent[0]} is not responding; it may execute the command later")
+        if not (parts := (self._local or []) + (self._remote or [])):
+            return CommandError("CLUSTERDOWN no member answers")
         try:
-            return self._merge(self._local + (self._remote or []))
+            return self._merge(parts)
         except CommandError as error:
             return error.as_reply()
 
@@ -194,24 +196,44 @@ class Gatherer:
         nodes: Sequence[NodeId],
         *,
         may_block: bool,
+        runs_here: bool = True,
     ) -> Any:
-        """Run an operation on this node and on `nodes`. Returns the reply, a placeholder or NO_REPLY. `merge` gets
-        this node's part first, and may raise CommandError."""
+        """Run an operation on `nodes` and, with `runs_here`, on this node. Returns the reply, a placeholder or
+        NO_REPLY. `merge` gets this node's part first, and may raise CommandError."""
         queries = self._queries
-        registry = self._registry
         policy = operation.policy
         peers = [peer for peer in nodes if peer != self._node.id and queries.can_reach(peer)]
-        gathering = _Gathering(merge)
+        gathering = _Gathering(merge, has_local_part=runs_here)
 
         def on_answers(answers: dict[NodeId, P]) -> None:
             silent = [peer for peer in peers if policy.needs_all and peer not in answers and queries.can_reach(peer)]
             gathering.add_remote(list(answers.values()), silent)
 
-        operation.start(self._node, request, gathering.add_local)
+        if runs_here:
+            operation.start(self._node, request, gathering.add_local)
         queries.ask(operation.kind, request, peers, on_answers, timeout_ms=policy.timeout_ms)
+        return self._answer(session, gathering, may_block=may_block, is_slow=policy is DISK_WORK)
+
+    def reply_after(
+        self,
+        session: Session,
+        start: Callable[[Callable[[], None]], None],
+        reply: Callable[[], Any],
+        *,
+        may_block: bool,
+    ) -> Any:
+        """Like `gather`, for a command that asks the other nodes by itself. `start` gets the function to call when
+        `reply` can be built."""
+        gathering = _Gathering[None](lambda parts: reply())
+        gathering.add_remote([], [])
+        start(partial(gathering.add_local, None))
+        return self._answer(session, gathering, may_block=may_block, is_slow=False)
+
+    def _answer(self, session: Session, gathering: _Gathering[Any], *, may_block: bool, is_slow: bool) -> Any:
+        registry = self._registry
         if gathering.is_complete():
             return gathering.reply()
-        if may_block and policy is DISK_WORK:  # a placeholder would hold back pending replies for too long
+        if may_block and is_slow:  # a placeholder would hold back pending replies for too long
             gathering.on_complete = lambda: registry.unblock(session, gathering.reply())
             registry.block(session, Blocked(WaitKind.WORK))
             return NO_REPLY

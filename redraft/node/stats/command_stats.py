@@ -6,7 +6,8 @@ Percentiles are interpolated linearly within a bucket.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import operator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import msgspec
@@ -46,14 +47,20 @@ class CommandCounts(msgspec.Struct, frozen=True, array_like=True):
     latency_buckets: list[int]
 
     def __add__(self, other: CommandCounts) -> CommandCounts:
+        return self._combine(other, operator.add)
+
+    def __sub__(self, other: CommandCounts) -> CommandCounts:
+        return self._combine(other, operator.sub)
+
+    def _combine(self, other: CommandCounts, combine: Callable[[int, int], int]) -> CommandCounts:
         return CommandCounts(
             self.name,
-            self.calls + other.calls,
-            self.executions + other.executions,
-            self.nanoseconds + other.nanoseconds,
-            self.rejected_calls + other.rejected_calls,
-            self.failed_calls + other.failed_calls,
-            [sum(pair) for pair in zip(self.latency_buckets, other.latency_buckets, strict=True)],
+            combine(self.calls, other.calls),
+            combine(self.executions, other.executions),
+            combine(self.nanoseconds, other.nanoseconds),
+            combine(self.rejected_calls, other.rejected_calls),
+            combine(self.failed_calls, other.failed_calls),
+            [*map(combine, self.latency_buckets, other.latency_buckets, strict=True)],
         )
 
 

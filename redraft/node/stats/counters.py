@@ -18,7 +18,7 @@ TICK_BUCKETS = 24
 
 
 class DuplicateCounts:
-    """Calls and errors to subtract when the statistics of the processes behind a shared port are added."""
+    """Calls and errors to subtract when the statistics of several nodes are added."""
 
     def __init__(self) -> None:
         self.reset()
@@ -28,6 +28,17 @@ class DuplicateCounts:
         self.calls: Counter[Command] = Counter()
         self.failed_calls: Counter[Command] = Counter()
         self.errors = ErrorCounts()
+
+    def __add__(self, other: DuplicateCounts) -> DuplicateCounts:
+        total = DuplicateCounts()
+        total.calls = self.calls + other.calls
+        total.failed_calls = self.failed_calls + other.failed_calls
+        total.errors.update(Counter(self.errors) + Counter(other.errors))
+        return total
+
+    def commands(self) -> int:
+        """The number of calls of the commands that clients can send."""
+        return sum([calls for command, calls in self.calls.items() if not command.internal])
 
 
 class Rate:
@@ -60,6 +71,7 @@ class NodeStatistics:
         self.operations, self.input, self.output = Rate(), Rate(), Rate()
         """The rates of commands, of bytes read and of bytes written."""
         self.duplicate_operations, self.peer_input = Rate(), Rate()
+        self.remote_duplicate_operations = Rate()
         self.peer_connections = self.peer_input_bytes = 0
         """The part of the connections and bytes received that came from other nodes."""
         self.connections_received = 0
@@ -90,9 +102,16 @@ class NodeStatistics:
         """Record that a connection has turned out to be another node's."""
         self.peer_connections += 1
 
-    def sample(self, steady_ms: int, operations: int, duplicates: int = 0) -> None:
-        """Sample the rates once a second, given the commands so far and how many a sibling process counts as well."""
+    def distinct_operations_per_second(self) -> int:
+        """This node's share of the cluster's rate of commands: the sum over all nodes counts each once."""
+        duplicates = self.duplicate_operations.per_second + self.remote_duplicate_operations.per_second
+        return self.operations.per_second - duplicates
+
+    def sample(self, steady_ms: int, operations: int, duplicates: int = 0, remote_duplicates: int = 0) -> None:
+        """Sample the rates once a second. `operations` are the commands so far. Of these, a sibling process counts
+        `duplicates` as well, and another node `remote_duplicates`."""
         self.duplicate_operations.sample(steady_ms, duplicates)
+        self.remote_duplicate_operations.sample(steady_ms, remote_duplicates)
         self.peer_input.sample(steady_ms, self.peer_input_bytes)
         self.operations.sample(steady_ms, operations)
         self.input.sample(steady_ms, self.input_bytes)

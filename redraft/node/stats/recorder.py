@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from itertools import compress, repeat
 from operator import attrgetter, itemgetter
@@ -78,6 +79,7 @@ class StatsRecorder:
         """A feature level, and its commands."""
         self.was_reset: Event[[]] = Event()
         """CONFIG RESETSTAT was called."""
+        self.resets = 0
         self._called_before_reset: set[Command] = set()
 
     def add_monitor(self, session: Session) -> None:
@@ -302,9 +304,20 @@ class StatsRecorder:
         if is_repeated and (duplicates := self.duplicates_with(origin.node)) is not None:
             duplicates.calls[command] += 1
 
-    def duplicate_commands(self) -> int:
-        """How many of `commands_processed` a sibling process has counted as well."""
-        return sum(calls for command, calls in self.duplicates.calls.items() if not command.internal)
+    def all_duplicates(self) -> DuplicateCounts:
+        """The calls and errors that any other node has counted as well."""
+        return self.duplicates + self.remote_duplicates
+
+    def distinct_errors(self) -> dict[str, int]:
+        """This node's share of the cluster's error replies: the sum over all nodes counts each once."""
+        errors = Counter(self.errors())
+        errors.subtract(self.all_duplicates().errors)
+        return dict(errors)
+
+    def handled_commands(self) -> int:
+        """The non-administrative commands that this node has executed or forwarded."""
+        commands = [command for command in self._public_commands() if "admin" not in command.flags]
+        return sum([command.statistics.calls + command.statistics.forwarded_calls for command in commands])
 
     def distinct_commands(self) -> int:
         """This node's share of the cluster's non-administrative commands: the sum over all nodes counts each once."""
@@ -338,6 +351,7 @@ class StatsRecorder:
 
     def reset_statistics(self) -> None:
         """Reset the statistics, as CONFIG RESETSTAT asks."""
+        self.resets += 1
         self._statistics.reset()
         self.duplicates.reset()
         self.remote_duplicates.reset()

@@ -71,8 +71,8 @@ class RequestTracer:
         self._clock = node.clock
         self._registry = registry
         self.sampler = RequestSampler(node.run_id, node.started_ns)
-        self.on_sample: Callable[[Session, list[list[bytes]], int], None] | None = None
-        """Gets each sampled request, and the number of requests that it stands for."""
+        self.sample_listeners: dict[object, Callable[[Session, list[list[bytes]], int], None]] = {}
+        """These get each sampled request, and the number of requests that it stands for. The key is their owner."""
         self.on_skipped: Callable[[Session, list[list[bytes]]], None] | None = None
         """Gets each other request."""
         self.traces: dict[Session, list[Trace]] = {}
@@ -115,8 +115,9 @@ class RequestTracer:
 
     def begin(self, session: Session, calls: list[list[bytes]]) -> None:
         """Start timing the request that the sampler has chosen, before it is routed."""
-        if self.on_sample is not None:
-            self.on_sample(session, calls, self.sampler.weight)
+        if self.sample_listeners:
+            for listener in self.sample_listeners.values():
+                listener(session, calls, self.sampler.weight)
         received_ns = self.input_ns()
         weight = self.sampler.take(received_ns)
         if session.is_internal or not session.authenticated or (kind := self._classify(session, calls)) is None:

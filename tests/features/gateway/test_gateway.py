@@ -223,10 +223,10 @@ def test_cluster_and_sentinel_clients_are_kept_on_the_gateway(fleet: GatewayFlee
 def test_commands_for_members_are_refused_with_their_addresses(fleet: GatewayFleet) -> None:
     client = fleet.add_gateway().connect()
     for line in (
-        "SAVE",
+        "FAILOVER",
         "CLUSTER COUNTKEYSINSLOT 1",
         "REDRAFT LEAVE",
-        "REDRAFT SPLIT 1",
+        "REDRAFT DIGEST",
         "REDRAFT GATEWAY nonce 26",
     ):
         assert "not available on a gateway; send it to a member: 10.0.0.1:7000" in str(say(fleet, client, line))

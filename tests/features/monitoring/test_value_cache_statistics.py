@@ -26,7 +26,7 @@ def test_info_and_metrics_report_cold_values_and_the_hit_rate() -> None:
     assert [info[f"value_cache_{name}"] for name in counts] == ["1048576", "1", "3", "1", "0.7500"]
     cold = int(info["value_cache_cold_bytes"])
     assert 10_000 <= cold == int(info["value_cache_resident_bytes"]) < 10_100
-    assert int(info["used_memory_rss"]) - int(info["mem_fragmentation_bytes"]) == int(info["used_memory"]) - cold
+    assert int(info["used_memory_rss"]) - int(info["mem_fragmentation_bytes"]) == int(info["allocator_allocated"])
     metrics = {family.metric.name: family.samples for family in scrape(world.node) if family}
     assert metrics["redraft_value_cache_cold_bytes"] == [((), cold)]
     assert metrics["redraft_value_cache_hit_ratio"] == [((), 0.75)]

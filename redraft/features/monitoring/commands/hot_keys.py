@@ -1,4 +1,4 @@
-"""The HOTKEYS subcommands. They cover one node, or all processes at a shared port."""
+"""The HOTKEYS subcommands. They cover one node, all processes at a shared port, or all members at a gateway."""
 
 from __future__ import annotations
 
@@ -84,7 +84,9 @@ def _parse_options(words: list[bytes]) -> HotKeyOptions:
     "slots=[SLOTS {count slot...}]",
 )  # fmt: skip
 def hotkeys_start(context: SessionContext, argv: list[bytes]) -> Any:
-    return context.gather(_start, _parse_options(argv[2:]), lambda done: OK if all(done) else CommandError(_ACTIVE))
+    return context.gather_from_data(
+        _start, _parse_options(argv[2:]), lambda done: OK if all(done) else CommandError(_ACTIVE)
+    )
 
 
 @node_operation("hotkeys-start", HotKeyOptions, bool, CHANGE)
@@ -94,7 +96,7 @@ def _start(node: Node, options: HotKeyOptions) -> bool:
 
 @_hotkeys("HOTKEYS STOP", 2, summary="Stop measuring and keep the result")
 def hotkeys_stop(context: SessionContext, argv: list[bytes]) -> Any:
-    return context.gather(_stop, None, lambda done: OK if any(done) else None)
+    return context.gather_from_data(_stop, None, lambda done: OK if any(done) else None)
 
 
 @node_operation("hotkeys-stop", NoneType, bool, CHANGE)
@@ -104,7 +106,7 @@ def _stop(node: Node, request: None) -> bool:
 
 @_hotkeys("HOTKEYS RESET", 2, summary="Discard the result")
 def hotkeys_reset(context: SessionContext, argv: list[bytes]) -> Any:
-    return context.gather(_reset, None, lambda done: OK if all(done) else CommandError(_STOP_FIRST))
+    return context.gather_from_data(_reset, None, lambda done: OK if all(done) else CommandError(_STOP_FIRST))
 
 
 @node_operation("hotkeys-reset", NoneType, bool, CHANGE)
@@ -117,7 +119,7 @@ def _reset(node: Node, request: None) -> bool:
     tips=("nondeterministic_output", "request_policy:special", "response_policy:special"),
 )  # fmt: skip
 def hotkeys_get(context: SessionContext, argv: list[bytes]) -> Any:
-    return context.gather(_reports, None, lambda parts: _format([each for part in parts for each in part]))
+    return context.gather_from_data(_reports, None, lambda parts: _format([each for part in parts for each in part]))
 
 
 @node_operation("hotkeys-get", NoneType, list[HotKeyReport])

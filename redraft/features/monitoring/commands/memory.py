@@ -12,9 +12,11 @@ import msgspec
 
 from redraft.commands.table import command
 from redraft.features.monitoring import value_cache
-from redraft.features.monitoring.commands.info import memory as memory_section
+from redraft.features.monitoring.cluster_info import sections as cluster_sections
+from redraft.features.monitoring.cluster_info.collector import ClusterInfo
 from redraft.features.monitoring.info_merge import Lines, ReplicaKeys, database_totals, merge_fields, replica_keys
 from redraft.features.monitoring.memory_fields import derive_fields, human
+from redraft.features.monitoring.redis_sections import memory as memory_section
 from redraft.keyspace.sizes import DEADLINE_BYTES, DICT_ENTRY_BYTES, INDEX_ENTRY_BYTES
 from redraft.node.node import Node, SessionContext
 from redraft.node.sessions.gather import CHANGE, acknowledge, async_node_operation, node_operation
@@ -39,7 +41,7 @@ def doctor(context: SessionContext, argv: list[bytes]) -> Any:
         findings = [f"Node {node}: {text}" if len(parts) > 1 else text for node, text in sorted(parts) if text]
         return Verbatim("txt", ("\n".join(findings) or "No memory problems found on this node.").encode())
 
-    return context.gather(_diagnose, None, reply)
+    return context.gather_from_data(_diagnose, None, reply)
 
 
 @node_operation("memory-doctor", NoneType, tuple[int, str])
@@ -69,6 +71,9 @@ def _diagnose(node: Node, request: None) -> tuple[int, str]:
     tips=("nondeterministic_output", "request_policy:all_shards", "response_policy:special"),
 )  # fmt: skip
 def stats(context: SessionContext, argv: list[bytes]) -> Any:
+    node = context.node
+    if node.is_gateway:
+        return context.reply_after(node.features[ClusterInfo].refresh, partial(_format_cluster_usage, node))
     return context.gather(_usage, None, _format_usage)
 
 
@@ -82,6 +87,10 @@ class _Usage(msgspec.Struct, frozen=True, array_like=True):
 @node_operation("memory-stats", NoneType, _Usage)
 def _usage(node: Node, request: None) -> _Usage:
     return _Usage(memory_section(node), replica_keys(node))
+
+
+def _format_cluster_usage(node: Node) -> Map:
+    return _format_usage([_Usage(cluster_sections.memory(node), cluster_sections.replicas(node))])
 
 
 def _format_usage(parts: list[_Usage]) -> Map:
@@ -141,7 +150,8 @@ def purge(context: SessionContext, argv: list[bytes]) -> Any:
     if context.session.is_internal:  # a script needs the reply at once
         context.node.process.release_memory()
         return OK
-    return context.gather(_release_memory, None, acknowledge)
+    members = context.node.network.members.reachable() if context.node.is_gateway else None
+    return context.gather(_release_memory, None, acknowledge, members)
 
 
 @async_node_operation("memory-purge", NoneType, NoneType, CHANGE)

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from types import NoneType
 from typing import Any
 
 from redraft.commands import errors, parse
+from redraft.commands.command import Command
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
+from redraft.features.monitoring.cluster_info.collector import ClusterInfo
 from redraft.node.node import Node, SessionContext
 from redraft.node.sessions.client_ids import ID_LIMIT
 from redraft.node.sessions.gather import CHANGE, acknowledge, node_operation
-from redraft.node.stats.command_stats import CommandCounts, command_counts, histogram, merge_counts
+from redraft.node.stats.command_stats import CommandCounts, command_counts, histogram, merge_counts, public
 from redraft.node.stats.latency import Event, Report, merge_reports
 from redraft.node.stats.latency_graph import graph
 from redraft.node.stats.slowlog import SlowEntry
@@ -142,10 +144,13 @@ def _gather_events(context: SessionContext, reply: Callable[[dict[str, Event]], 
     return context.gather(_latency_report, None, lambda reports: reply(merge_reports(reports)))
 
 
+def _named_commands(node: Node, names: list[bytes]) -> Iterable[Command]:
+    return filter(None, map(node.table.find, names)) if names else node.table
+
+
 @node_operation("latency-histograms", list[bytes], list[CommandCounts])
 def _command_counts(node: Node, names: list[bytes]) -> list[CommandCounts]:
-    named = filter(None, map(node.table.find, names))
-    return list({each.name: each for each in command_counts(named if names else node.table)}.values())
+    return list({each.name: each for each in command_counts(_named_commands(node, names))}.values())
 
 
 @node_operation("latency-reset", list[str], list[str], CHANGE)
@@ -193,7 +198,15 @@ def latency_histogram(context: SessionContext, argv: list[bytes]) -> Any:
             if each.executions
         )
 
-    return context.gather(_command_counts, argv[2:], reply)
+    node = context.node
+    if not node.is_gateway:
+        return context.gather(_command_counts, argv[2:], reply)
+    info = node.features[ClusterInfo]
+    names = {each.name for each in public(_named_commands(node, argv[2:]))}
+    return context.reply_after(
+        partial(info.refresh, with_commands=True),
+        lambda: reply([[counts for counts in info.counters.commands.values() if counts.name in names]]),
+    )
 
 
 @command(
