@@ -11,7 +11,8 @@ directly needs the right to an equivalent command. `problems` turns errors into 
 |---|---|
 | The API | `keys`, `members`, `shards`; `openapi` describes it |
 | Probes and metrics | `health`, `exposition` |
-| The web pages | `pages`, with `overview`, `actions`, `plots` and `slot_map`; `rendering` fills the templates |
+| The web pages | `pages`, with `overview`, `actions`, `plots`, `slot_map` and `usage`; `rendering` fills templates |
+| The key browser | `browser`; `stored_text` converts between stored bytes and the text of a form |
 
 The manual page is docs/reference/web.md.
 """

@@ -11,6 +11,7 @@ from starlette.routing import Route
 from starlette.types import ASGIApp
 
 from redraft.http.bodies import DrainMiddleware
+from redraft.http.browser.edits import Edits
 from redraft.http.exposition import Metrics
 from redraft.http.gate import VIEW, AccessControl
 from redraft.http.health import Health
@@ -22,6 +23,7 @@ from redraft.http.pages import Pages
 from redraft.http.problems import HANDLERS
 from redraft.http.rendering import ASSETS
 from redraft.http.shards import Shards
+from redraft.http.usage import SCAN
 from redraft.http.view import Argv, NodeView
 
 
@@ -51,6 +53,10 @@ def routes() -> list[Route]:
         _route("/events", Pages, Pages.events, needs=OVERVIEW),
         _route("/login", Pages, Pages.login),
         _route("/browse", Pages, Pages.browse),
+        _route("/browse/edit", Edits, Edits.edit, "GET POST"),
+        _route("/browse/ttl", Edits, Edits.set_ttl, "POST"),
+        _route("/browse/delete", Edits, Edits.delete, "GET POST"),
+        _route("/usage", Pages, Pages.usage, needs=SCAN),
         _route("/command", Pages, Pages.command, "GET POST"),
         _route("/do/{action}", Pages, Pages.act, "GET POST"),
         *(_route(path, Pages, Pages.asset) for path in ASSETS),
@@ -74,4 +80,4 @@ def _route[H](
             view.require(needs)
         return await handle(handlers(view), request)
 
-    return Route(path, endpoint, methods=methods.split(), include_in_schema=handlers is not Pages)
+    return Route(path, endpoint, methods=methods.split(), include_in_schema=handlers not in (Pages, Edits))

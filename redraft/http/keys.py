@@ -2,16 +2,12 @@
 
 The path holds the percent-encoded, binary-safe key and the body holds the value. The ETag is the value's SHA-1. A write
 with `If-Match` runs as a script, so the compare-and-set is atomic through any node.
-
-Listing uses a stateless cursor, like SCAN (`keyspace.scan_index`): a key that exists throughout the listing is returned
-regardless of concurrent changes.
 """
 
 from __future__ import annotations
 
 import hashlib
 import math
-import re
 from typing import Any, Literal
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
@@ -22,17 +18,17 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from redraft.http.bodies import read_body
+from redraft.http.parameters import int_query, raw_query
 from redraft.http.problems import Problem, checked
+from redraft.http.scanning import prefix_pattern, scan_page
 from redraft.http.view import Argv, NodeView, ask
-from redraft.keyspace.scan_index import FIRST_POSITION, POSITIONS, scan_position
+from redraft.keyspace.scan_index import POSITIONS
 from redraft.resp.client import ErrorReply
 
 PREFIX = b"/kv/"
 BATCH = b"batch"
 DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE = 100, 1000
 """Default and maximum number of keys per page."""
-MAX_SCANS = 100
-"""A page ends after this many calls of SCAN, even if it is not full."""
 MAX_WRITES = 10_000
 """Maximum number of writes per batch."""
 MAX_SECONDS = 1e9
@@ -158,26 +154,8 @@ class Keys:
         """List up to `limit` keys of any type that start with `prefix`. `start` is the previous page's `next`."""
         limit = int_query(request, "limit", DEFAULT_PAGE_SIZE, 1, MAX_PAGE_SIZE)
         start = int_query(request, "start", 0, 0, POSITIONS - 1)
-        keys, next_cursor = await self.page(raw_query(request, b"prefix"), start, limit)
+        keys, next_cursor = await scan_page(self._node, prefix_pattern(raw_query(request, b"prefix")), start, limit)
         return JSONResponse({"keys": [quote_from_bytes(key, safe="") for key in keys], "next": next_cursor})
-
-    async def page(self, prefix: bytes, position: int, limit: int) -> tuple[list[bytes], int | None]:
-        """Return a page of keys with `prefix`, and the next cursor or None at the end. Raises Problem."""
-        pattern = re.sub(rb"([\\*?\[\]])", rb"\\\1", prefix) + b"*"
-        found: list[bytes] = []
-        for _ in range(MAX_SCANS):
-            words = (b"SCAN", b"%d" % max(position, FIRST_POSITION), b"MATCH", pattern, b"COUNT", b"%d" % limit)
-            cursor, keys = checked(await ask(self._node, *words))
-            found += keys
-            position = int(cursor)
-            if not position or len(found) >= limit:
-                break
-        found = sorted({*found}, key=scan_position)
-        if len(found) > limit:
-            # Keys with the same scan position must be on the same page.
-            position = scan_position(found[limit - 1]) + 1
-            found = [key for key in found if scan_position(key) < position]
-        return found, position % POSITIONS or None
 
     async def _batch(self, request: Request) -> Response:
         """Execute writes in order. The batch is neither atomic nor isolated, and each write may fail separately."""
@@ -210,26 +188,9 @@ def _url_on_host(host: str, request: Request) -> str:
     return f"{where}{scope['raw_path'].decode('latin-1')}?{scope['query_string'].decode('latin-1')}"
 
 
-def raw_query(request: Request, wanted: bytes) -> bytes:
-    """Return a query parameter as raw bytes, or empty if it is missing."""
-    for pair in request.scope["query_string"].split(b"&"):
-        name, _, value = pair.partition(b"=")
-        if name == wanted:
-            return unquote_to_bytes(value.replace(b"+", b" "))
-    return b""
-
-
 def _flag(request: Request, name: str) -> bool:
     """Parse a query parameter that is 0 or 1. Raises Problem."""
     return bool(int_query(request, name, 0, 0, 1))
-
-
-def int_query(request: Request, name: str, default: int, minimum: int, maximum: int) -> int:
-    """Parse an integer query parameter and check its range. Raises Problem."""
-    word = request.query_params.get(name, str(default))
-    if not re.fullmatch(r"[0-9]{1,19}", word) or not minimum <= int(word) <= maximum:
-        raise Problem(400, f"{name} must be an integer from {minimum} to {maximum}")
-    return int(word)
 
 
 def _expiry(word: str | float | None) -> Argv:

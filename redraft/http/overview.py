@@ -7,37 +7,62 @@ to the statistics that it shows. Each panel instead needs the rights of the comm
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import Any
+from typing import Any, NamedTuple
+
+from starlette.requests import Request
 
 from redraft.cluster.advice import advise
 from redraft.cluster.view import ShardSummary
 from redraft.http.actions import ACTIONS
+from redraft.http.parameters import int_query
 from redraft.http.plots import charts
 from redraft.http.slot_map import slot_maps
-from redraft.http.view import Argv, NodeView
+from redraft.http.view import Argv, NodeView, missing_right
+from redraft.ids import NodeId
 
 OVERVIEW = (b"REDRAFT", b"OVERVIEW")
 """The right to open the page."""
 INFO = (b"INFO",)
 MOVES = (b"REDRAFT", b"MOVES")
-LOCAL_PANELS: dict[str, Argv] = {
+PANELS: dict[str, Argv] = {
     "leader_changes": (b"REDRAFT", b"LEADERS"),
+    "value_cache": INFO,
     "clients": (b"CLIENT", b"LIST"),
     "slowlog": (b"SLOWLOG", b"GET"),
+    "commands": INFO,
     "errors": INFO,
-    "value_cache": INFO,
 }
-"""The panels about the serving node, and their equivalent commands. Renaming a command hides its panel."""
+"""The tables below the shards, and their equivalent commands. Renaming a command hides its panel."""
+RANGES_MINUTES = (5, 15, 60)
 
 
-async def overview(node: NodeView) -> dict[str, Any]:
+class ChartChoice(NamedTuple):
+    """What the charts show."""
+
+    minutes: int
+    node: NodeId | None
+    """None for the whole cluster."""
+
+    @classmethod
+    def of(cls, request: Request) -> ChartChoice:
+        """The choice in a request's query string. Raises Problem."""
+        minutes = int_query(request, "minutes", RANGES_MINUTES[-1], 1, RANGES_MINUTES[-1])
+        return cls(minutes, NodeId(int_query(request, "node", 0, 0, 1 << 63)) or None)
+
+
+async def overview(node: NodeView, choice: ChartChoice) -> dict[str, Any]:
     """Return the variables of `panels.html`. In place of the content of a hidden panel, a string gives the reason."""
-    view, activity, is_archiving = await node.cluster_state()
+    view, activity, clients, is_archiving = await node.cluster_state(choice.node)
     enabled = node.command_summaries()
-    local = {
-        name: node.local_panel(name) if node.permits(call) and call[0].decode().lower() in enabled else _needs(call)
-        for name, call in LOCAL_PANELS.items()
-    }
+    of_cluster = clients._asdict()
+    panels: dict[str, Any] = {}
+    for name, call in PANELS.items():
+        if not (node.permits(call) and call[0].decode().lower() in enabled):
+            panels[name] = missing_right(call)
+        else:
+            panels[name] = of_cluster[name] if name in of_cluster else node.local_panel(name)
+    first_s = activity.now_ms // 1000 - 60 * choice.minutes
+    points = [point for point in activity.points if point.time_s >= first_s]
     held = defaultdict(list)
     for shard in view.shards:
         for replica in shard.replicas:
@@ -54,11 +79,18 @@ async def overview(node: NodeView) -> dict[str, Any]:
         "not_ready": node.why_not_ready(),
         "is_archiving": is_archiving,
         "activity": activity,
-        "charts": charts(activity.points, activity.now_ms) if node.permits(INFO) else _needs(INFO),
+        "charts": charts(points, activity.now_ms) if node.permits(INFO) else missing_right(INFO),
         "slot_maps": slot_maps(view.shards),
-        "migrations": activity.migrations if node.permits(MOVES) else _needs(MOVES),
+        "migrations": activity.migrations if node.permits(MOVES) else missing_right(MOVES),
         "actions": actions,
-        **local,
+        "choice": choice,
+        "ranges_minutes": sorted({*RANGES_MINUTES, choice.minutes}),
+        "node_names": {
+            **{summary.member.id: f"Node {summary.member.id}" for summary in view.nodes},
+            **{gateway.id: f"Gateway {gateway.address}" for gateway in view.gateways},
+        },
+        "connections": clients.connections,
+        **panels,
     }
 
 
@@ -66,7 +98,3 @@ def _state(shard: ShardSummary) -> str:
     if shard.is_unavailable:
         return "unavailable"
     return "under-replicated" if shard.is_under_replicated else "healthy"
-
-
-def _needs(call: Argv) -> str:
-    return f"This panel needs the command {b' '.join(call).decode()}."

@@ -20,7 +20,7 @@ from redraft.resp.client import ErrorReply
 RETRY_SECONDS = 1
 """The Retry-After value of 503 responses."""
 CHALLENGE = {"www-authenticate": 'Basic realm="redraft", charset="UTF-8"'}
-PAGE_ROOTS = ("", "browse", "command", "do", "events", "login")
+PAGE_ROOTS = ("", "browse", "command", "do", "events", "login", "usage")
 """The first path segments of the web pages."""
 
 STATUS_BY_PREFIX = {

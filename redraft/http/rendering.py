@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from datetime import UTC, datetime
-from itertools import islice
+from itertools import dropwhile, islice
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +15,7 @@ from redraft.cluster.capacity import describe_tolerance
 from redraft.cluster.descriptions import abbreviate_slots, format_slots
 from redraft.common.plural import counted
 from redraft.http.plots import format_quantity
+from redraft.http.stored_text import shown
 from redraft.http.view import as_text
 
 HEADERS = {
@@ -41,6 +42,18 @@ def _format_utc(time_ms: int) -> str:
     return datetime.fromtimestamp(time_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S")
 
 
+def format_duration(milliseconds: int) -> str:
+    """Format a duration with its two largest units.
+
+    >>> [format_duration(ms) for ms in (400, 59_600, 3_599_000, 90_000_000)]
+    ['0 s', '1 min', '59 min 59 s', '1 d 1 h']
+    """
+    seconds = round(milliseconds / 1000)
+    amounts = {"d": seconds // 86_400, "h": seconds // 3600 % 24, "min": seconds // 60 % 60, "s": seconds % 60}
+    largest = islice(dropwhile(lambda pair: not pair[1], amounts.items()), 2)
+    return " ".join(f"{amount} {unit}" for unit, amount in largest if amount) or "0 s"
+
+
 _ENVIRONMENT = Environment(
     loader=PackageLoader("redraft.http"),
     autoescape=True,
@@ -56,6 +69,8 @@ _ENVIRONMENT.filters.update(
     abbreviated=abbreviate_slots,
     quantity=format_quantity,
     text=as_text,
+    shown=shown,
+    duration=format_duration,
     thousands="{:,.0f}".format,
     utc=_format_utc,
 )

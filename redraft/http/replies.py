@@ -9,6 +9,8 @@ from typing import Any
 from redraft.http.view import Argv
 from redraft.resp.client import ErrorReply
 
+MAX_REPLY_CHARS = 100_000
+"""Longer replies are truncated for display."""
 MAX_INDENT = 120
 """More deeply nested elements are omitted. A script can nest its reply beyond the recursion limit."""
 _ESCAPE = re.compile(rb"\\x([0-9a-fA-F]{2})")

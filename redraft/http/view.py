@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager
 from typing import Any, NamedTuple, Protocol
 
 from redraft.cluster.view import ClusterView
 from redraft.common.activity import Activity
 from redraft.common.metric import Family
+from redraft.common.usage import ClientActivity, KeySample, TrafficSample
+from redraft.ids import NodeId
 
 Argv = tuple[bytes, ...]
 """A command name and its arguments."""
+type Ask = Callable[[Sequence[Argv]], Awaitable[list[Any]]]
+"""Pipelines commands on one connection, and returns their replies."""
 
 
 class UnavailableError(Exception):
@@ -26,6 +31,7 @@ class ClusterState(NamedTuple):
 
     view: ClusterView
     activity: Activity
+    clients: ClientActivity
     is_archiving: bool
     """Whether this node has `archive-log` set."""
 
@@ -40,6 +46,13 @@ class NodeView(Protocol):
     @property
     def max_body_bytes(self) -> int:
         """Maximum size of a request or response body."""
+
+    @property
+    def databases(self) -> int:
+        """The number of databases."""
+
+    def in_database(self, number: int) -> NodeView:
+        """Return a view whose commands run in one of the `databases`. Raises DeniedError."""
 
     def is_protected(self) -> bool:
         """Whether protected mode is enabled and no password is set."""
@@ -66,11 +79,21 @@ class NodeView(Protocol):
     def why_not_partly_ready(self) -> str:
         """Like `why_not_ready`, but once this has succeeded, some shards may lack a leader."""
 
-    async def cluster_state(self) -> ClusterState:
-        """Query all nodes. This needs no leader, and leaves out the nodes that do not answer within a second."""
+    async def cluster_state(self, charted: NodeId | None = None) -> ClusterState:
+        """Query all nodes. This needs no leader, and leaves out the nodes that do not answer within a second. The
+        history in the result is that of the node `charted`, or by default of the cluster."""
+
+    async def key_counts(self) -> dict[int, int]:
+        """Return the number of keys in each database that has any."""
+
+    async def key_sample(self) -> tuple[KeySample, int]:
+        """Have the leaders sample their keys. Returns the result, and the number of shards that it lacks."""
+
+    async def traffic_sample(self) -> TrafficSample:
+        """Return the traffic that all nodes have sampled so far. The first call starts the sampling."""
 
     def local_panel(self, name: str) -> Sequence[Any]:
-        """Return the rows of one of `overview.LOCAL_PANELS`."""
+        """Return the rows of one of the `overview.PANELS` that concern only this node."""
 
     def scrape(self) -> Iterator[Family | None]:
         """Yield all metric families. None marks a point at which to yield to the event loop."""
@@ -79,11 +102,14 @@ class NodeView(Protocol):
         """Return the host of the leader of a key's shard, or an empty string if it is local, absent or unknown."""
 
     async def ask(self, *commands: Argv) -> list[Any]:
-        """Pipeline commands as the user, over RESP3 in database 0. Errors are returned as `ErrorReply` values. The
+        """Pipeline commands as the user, over RESP3. Errors are returned as `ErrorReply` values. The
         commands must leave no connection state, such as a watched key. Raises UnavailableError."""
 
     async def execute_isolated(self, *commands: Argv) -> list[Any]:
         """Like `ask`, but discards the connection afterwards, so the commands may change its state."""
+
+    def connection(self) -> AbstractAsyncContextManager[Ask]:
+        """Like `execute_isolated`, for commands that depend on earlier replies."""
 
     async def invite(self, address: str) -> str:
         """Invite a node started with `--await-cluster`. Returns an error message, or an empty string on success."""
@@ -106,3 +132,8 @@ def as_text(value: Any) -> Any:
     if isinstance(value, Iterable) and not isinstance(value, str):
         return [as_text(each) for each in value]
     return value
+
+
+def missing_right(call: Argv) -> str:
+    """The text that replaces a panel whose command the user may not call."""
+    return f"This panel needs the command {b' '.join(call).decode()}."

@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 from node.test_crowds import FEW, MANY, assert_same_costs, bytecodes, cluster
 
-from redraft.server.web import local_panels
+from redraft.features.monitoring.usage import client_activity
 from redraft.sharding.transactions.commit import coordinator
 from redraft.sharding.transactions.commit.lock_set import LockSet
 from support.cross_shard import A, B, C, D, sharded_fleet, start
@@ -21,7 +21,7 @@ def _with_small_limits_and_no_checks(monkeypatch):
     monkeypatch.setattr(World, "_check", mock.Mock())
     monkeypatch.setattr(coordinator, "OPERATIONS_PER_TICK", FEW // 4)
     monkeypatch.setattr("redraft.features.monitoring.latency.observer.SLOW_PER_TICK", FEW // 4)
-    monkeypatch.setattr(local_panels, "MAX_CANDIDATES", FEW)
+    monkeypatch.setattr(client_activity, "MAX_CANDIDATES", FEW)
 
 
 def growth(fleet, world, lines):
@@ -43,7 +43,7 @@ def test_the_first_tracking_client_and_the_clients_panel_ignore_idle_writers():
 
     def show():
         say(fleet, oldest, "PING")
-        assert local_panels.READERS["clients"](world.node)[0]["id"] == str(oldest.id)
+        assert client_activity.recent_clients(world.node)[0]["id"] == str(oldest.id)
 
     assert_same_costs(fleet, growth(fleet, world, lambda: [f"SET {A} v"]), [track, show])
 

@@ -25,7 +25,7 @@ from redraft.datatypes.probabilistic.top_k import TopK
 from redraft.datatypes.timeseries.series import Series
 from redraft.datatypes.vectorset.vector_set import VectorSet
 from redraft.errors import CorruptDataError
-from redraft.http.pages import PREVIEW_COMMANDS
+from redraft.http.browser.value_types import STRING, VALUE_TYPES
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.undo_log import KeyspaceUndoLog
 from redraft.rdb import payload
@@ -314,5 +314,9 @@ def test_a_value_can_be_displayed(tag: int) -> None:
     key = Key(tag, SMALL)
     assert value_format.lines(content_of(key.value))
     assert json.loads(json.dumps(value_format.as_json(content_of(key.value))))
-    name, *arguments = PREVIEW_COMMANDS[codec.type_name(key.value)]
-    assert key.execute(name, b"k", *arguments)
+    kind = VALUE_TYPES[codec.type_name(key.value)]
+    if kind.paging is not None:
+        assert key.execute(*kind.paging.read(b"k", b"0", 10))
+    elif kind is not STRING:
+        assert key.execute(kind.preview_command[0], b"k", *kind.preview_command[1:])
+    assert not kind.length_command or key.execute(kind.length_command, b"k")

@@ -34,7 +34,7 @@ function expectEvent() {
 }
 
 function follow(isRetry) {
-  const events = new EventSource("/events");
+  const events = new EventSource("/events" + location.search);
   events.onmessage = (event) => {
     show(JSON.parse(event.data));
     document.body.className = "live";
@@ -53,3 +53,6 @@ if (document.getElementById("verdict")) {
   expectEvent();
   follow(false);
 }
+
+// A choice in a list takes effect at once. Without this script, the form's button applies it.
+for (const select of document.querySelectorAll("select")) select.onchange = () => select.form.requestSubmit();

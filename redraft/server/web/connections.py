@@ -6,18 +6,18 @@ use. One that failed, or was abandoned with replies pending, is not reused.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 
 import trio
 
 from redraft.acl.user import User
-from redraft.http.view import UnavailableError
+from redraft.http.view import Ask, UnavailableError
 from redraft.node.node import Node
 from redraft.node.sessions.census import HTTP_CLIENT_ADDRESS
 from redraft.node.sessions.session import Session
 from redraft.server.net.acceptor import Acceptor
-from redraft.server.net.resp_client import Client, StepError, Words, open_in_process
+from redraft.server.net.resp_client import Client, StepError, open_in_process
 
 MAX_CONCURRENT = 16
 """Maximum concurrent requests to the node; the rest are queued."""
@@ -34,16 +34,18 @@ class ConnectionPool:
         self._semaphore = trio.Semaphore(MAX_CONCURRENT)
         self._idle: list[tuple[Client, Session]] = []
 
-    async def execute(self, find_user: Callable[[], User], commands: Sequence[Words], *, reuse: bool) -> list[Any]:
-        """Pipeline commands and return their replies. The user is looked up once a connection is free, since it may
-        change during the wait. Raises UnavailableError."""
+    @asynccontextmanager
+    async def connection(self, find_user: Callable[[], User], database: int, *, reuse: bool) -> AsyncIterator[Ask]:
+        """Lend a connection in a database. The user is looked up once a connection is free, since it may change during
+        the wait. Raises UnavailableError."""
         async with self._semaphore:
             user = find_user()
             client, session = self._take() if reuse else self._connect()
             is_reusable = False
             try:
                 self._node.policy.access.log_in(session, user)
-                replies = await client.ask(commands)
+                session.database = database
+                yield client.ask
                 is_reusable = reuse and not session.reads_stale  # READWRITE may have been denied
             except StepError as error:
                 raise UnavailableError(self._explain(error)) from error
@@ -52,7 +54,6 @@ class ConnectionPool:
                     self._idle.append((client, session))
                 else:
                     client.close()
-            return replies
 
     def close(self) -> None:
         """Close the idle connections."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -16,13 +17,18 @@ from redraft.cluster.view import ClusterView
 from redraft.common.activity import Activity
 from redraft.common.addresses import is_wildcard
 from redraft.common.metric import Family
+from redraft.common.usage import ClientActivity, KeySample, TrafficSample
 from redraft.errors import CommandError, reason_of
 from redraft.features.monitoring.cluster_activity import ClusterActivity
 from redraft.features.monitoring.cluster_view import gather_view
 from redraft.features.monitoring.metrics import scrape
 from redraft.features.monitoring.readiness import PartialReadiness, why_not_ready
+from redraft.features.monitoring.usage.client_activity import gather_client_activity
+from redraft.features.monitoring.usage.key_sample import gather_key_counts, gather_key_sample
+from redraft.features.monitoring.usage.traffic_sample import gather_traffic
 from redraft.features.users.startup_gate import HOLD_NS, POLL_NS
-from redraft.http.view import ClusterState, DeniedError, UnavailableError
+from redraft.http.view import Ask, ClusterState, DeniedError, UnavailableError
+from redraft.ids import NodeId
 from redraft.node.admission.redirect import host_and_port
 from redraft.node.admission.unconfirmed import check_confirmed
 from redraft.node.transport.handshake import HandshakeError
@@ -35,6 +41,8 @@ from redraft.server.net.stream import connect
 from redraft.server.web.connections import REPLY_TIMEOUT_SECONDS, ConnectionPool
 from redraft.server.web.local_panels import READERS
 from redraft.slots import key_slot
+
+type Pending[T] = trio.MemoryReceiveChannel[T]
 
 USERS_TIMEOUT_SECONDS = 2 * HOLD_NS / 1e9
 MAX_BODY_BYTES = 16 << 20
@@ -61,6 +69,7 @@ class NodeView:
         activity: ClusterActivity,
         readiness: PartialReadiness,
         caller: Caller | None = None,
+        database: int = 0,
     ) -> None:
         self._node = node
         self._reactor = reactor
@@ -68,6 +77,7 @@ class NodeView:
         self._activity = activity
         self._readiness = readiness
         self._caller = caller
+        self._database = database
 
     @property
     def user_name(self) -> bytes:
@@ -78,6 +88,17 @@ class NodeView:
     def max_body_bytes(self) -> int:
         """The maximum request body size."""
         return min(MAX_BODY_BYTES, self._node.settings.proto_max_bulk_len)
+
+    @property
+    def databases(self) -> int:
+        """The number of databases."""
+        return self._node.settings.databases
+
+    def in_database(self, number: int) -> NodeView:
+        """Return a view whose commands run in one of the `databases`. Raises DeniedError."""
+        if number:
+            self.require((b"SELECT", b"%d" % number))
+        return NodeView(self._node, self._reactor, self._pool, self._activity, self._readiness, self._caller, number)
 
     def is_protected(self) -> bool:
         """Whether the node is in protected mode, and has no password."""
@@ -150,14 +171,38 @@ class NodeView:
         """Like `why_not_ready`, but once this has succeeded, some shards may lack a leader."""
         return self._readiness.probe()
 
-    async def cluster_state(self) -> ClusterState:
+    async def cluster_state(self, charted: NodeId | None = None) -> ClusterState:
         """Query all nodes for the overview. Raises UnavailableError."""
+        view: Pending[ClusterView] = self._start_query(partial(gather_view, self._node))
+        activity: Pending[Activity] = self._start_query(partial(self._activity.gather, only=charted))
+        clients: Pending[ClientActivity] = self._start_query(partial(gather_client_activity, self._node))
+        is_archiving = bool(self._node.settings.archive_log)
+        return ClusterState(await view.receive(), await activity.receive(), await clients.receive(), is_archiving)
+
+    async def key_counts(self) -> dict[int, int]:
+        """Return the number of keys in each database that has any. Raises UnavailableError."""
+        counts: Pending[dict[int, int]] = self._start_query(partial(gather_key_counts, self._node))
+        return await counts.receive()
+
+    async def key_sample(self) -> tuple[KeySample, int]:
+        """Return a sample of the keys, and the number of shards that it lacks. Raises UnavailableError."""
+        pending: Pending[KeySample] = self._start_query(partial(gather_key_sample, self._node))
+        sample = await pending.receive()
+        return sample, len({shard_ctx.shard.group for shard_ctx in self._node.listed_shards()} - {*sample.shards})
+
+    async def traffic_sample(self) -> TrafficSample:
+        """Return the traffic that all nodes have sampled so far. Raises UnavailableError."""
+        sample: Pending[TrafficSample] = self._start_query(partial(gather_traffic, self._node))
+        return await sample.receive()
+
+    def _start_query[T](self, query: Callable[[Callable[[T], None]], None]) -> Pending[T]:
+        """Start a query that takes a callback. Its result arrives on the returned channel. Raises UnavailableError."""
         if self._node.loading:
             raise UnavailableError(self.why_not_ready())
-        view: trio.MemoryReceiveChannel[ClusterView] = _start_query(partial(gather_view, self._node))
-        activity: trio.MemoryReceiveChannel[Activity] = _start_query(self._activity.gather)
+        sender, receiver = trio.open_memory_channel[T](1)
+        query(sender.send_nowait)
         self._reactor.wake()
-        return ClusterState(await view.receive(), await activity.receive(), bool(self._node.settings.archive_log))
+        return receiver
 
     def local_panel(self, name: str) -> Sequence[Any]:
         """Return the rows of a panel about this node."""
@@ -177,11 +222,17 @@ class NodeView:
 
     async def ask(self, *commands: Words) -> list[Any]:
         """Run commands on one pooled connection and return the replies. Raises UnavailableError."""
-        return await self._pool.execute(self._user, commands, reuse=True)
+        async with self._pool.connection(self._user, self._database, reuse=True) as ask_all:
+            return await ask_all(commands)
 
     async def execute_isolated(self, *commands: Words) -> list[Any]:
         """Like `ask`, on a connection that is used for these commands only. Raises UnavailableError."""
-        return await self._pool.execute(self._user, commands, reuse=False)
+        async with self.connection() as ask_all:
+            return await ask_all(commands)
+
+    def connection(self) -> AbstractAsyncContextManager[Ask]:
+        """Lend a new connection, which is closed afterwards. Raises UnavailableError."""
+        return self._pool.connection(self._user, self._database, reuse=False)
 
     async def invite(self, address: str) -> str:
         """Ask a node started with `await-cluster` to join. Return an error message, or an empty string on success."""
@@ -207,10 +258,3 @@ class NodeView:
     async def yield_to_loop(self, seconds: float = 0) -> None:
         """Yield to the event loop, optionally sleeping for `seconds`."""
         await trio.sleep(seconds)
-
-
-def _start_query[T](query: Callable[[Callable[[T], None]], None]) -> trio.MemoryReceiveChannel[T]:
-    """Start a query that takes a callback. Its result arrives on the returned channel."""
-    sender, receiver = trio.open_memory_channel[T](1)
-    query(sender.send_nowait)
-    return receiver

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from html.parser import HTMLParser
 from urllib.parse import quote, urlencode
 
 import pytest
@@ -11,41 +10,11 @@ import trio
 
 from redraft.assembly.commands import TABLE
 from redraft.http.application import routes
-from redraft.http.pages import KEYS_PER_PAGE
 from redraft.http.rendering import ASSETS
 from redraft.server.web import connections, listener
+from support.html_pages import EVIL, Page
 from support.http_harness import Answer, HttpHarness
 from support.shards import FourShardWorld
-
-EVIL = "<script>alert(1)</script>"
-
-
-class Page(HTMLParser):
-    """Parses a page and asserts that its elements are properly nested."""
-
-    VOID = ("meta", "link", "input", "br")
-
-    def __init__(self, answer: Answer) -> None:
-        super().__init__()
-        self.open: list[str] = []
-        self.names: list[str] = []
-        self.attributes: list[tuple[str, str | None]] = []
-        self.text = ""
-        assert answer.headers["content-type"].startswith("text/html")
-        self.feed(answer.body.decode())
-        assert not self.open
-
-    def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
-        self.names.append(tag)
-        self.attributes += attrs
-        if tag not in self.VOID:
-            self.open.append(tag)
-
-    def handle_endtag(self, tag: str) -> None:
-        assert self.open.pop() == tag
-
-    def handle_data(self, data: str) -> None:
-        self.text += data + " "
 
 
 @pytest.fixture
@@ -75,6 +44,34 @@ async def test_overview_shows_health_clients_and_errors(house: HttpHarness) -> N
     assert "clock" in Page(await house.ask("GET", "/")).text
 
 
+async def test_overview_shows_commands_and_the_slow_log(house: HttpHarness) -> None:
+    client = house.world.connect()
+    client.pipeline("CONFIG SET slowlog-log-slower-than 0", "CLIENT SETNAME worker", "INCR n", "INCR n", "LPOP n")
+    rows = Page(await house.ask("GET", "/")).rows
+    assert [(row[1], row[-1]) for name in ("incr", "lpop") for row in rows if row[0] == name] == [
+        ("2", "0"),
+        ("1", "1"),
+    ]
+    assert [row[-1].split()[-1] for row in rows if "LPOP n" in row] == ["worker"]
+
+
+async def test_charts_show_a_time_range_of_the_cluster_or_of_one_node(house: HttpHarness) -> None:
+    for _ in range(60):
+        house.world.clock.ns += 10_000_000_000
+        house.history.tick()
+
+    async def plotted(query: str) -> int:
+        page = Page(await house.ask("GET", f"/?{query}"))
+        return max(
+            [0, *(str(path).count(",") for name, path in page.attributes if name == "d" and "h.01" in str(path))]
+        )
+
+    assert 58 <= await plotted("") == await plotted("node=1") <= 60
+    assert 29 <= await plotted("minutes=5") <= 31
+    assert await plotted("node=2") == 0
+    assert (await house.ask("GET", "/?minutes=0")).status == 400
+
+
 async def test_overview_shows_the_value_cache(house: HttpHarness) -> None:
     client = house.world.connect()
     client.pipeline("CONFIG SET value-cache-size 1", "SET a 1", "SET b 1")
@@ -97,34 +94,6 @@ async def test_event_stream_sends_panels_named_after_page_elements(house: HttpHa
     assert {"verdict", "map", "shards"} <= parts.keys()
     await stream.aclose()
     assert {("id", name) for name in parts} <= set(Page(await house.ask("GET", "/")).attributes)
-
-
-async def test_key_browser_previews_and_escapes_every_type(house: HttpHarness) -> None:
-    client = house.world.connect()
-    client("SET", EVIL, EVIL)
-    client("HSET", b"\xff", "field", "1")
-    client("LPUSH", "list", "a", "b")
-    client("ZADD", "scores", 1, "x")
-    client("XADD", "log", "1-1", "f", "v")
-    client("SADD", "members", "m")
-    client("JSON.SET", "document", "$", '{"a": "<script>"}')
-    page = Page(await house.ask("GET", "/browse"))
-    assert page.names.count("script") == 1
-    assert EVIL in page.text
-    for key, value in (
-        (EVIL, EVIL),
-        (b"\xff", '"field" => '),
-        ("list", '1) "b"'),
-        ("scores", "x"),
-        ("log", "1-1"),
-        ("members", '1) "m"'),
-        ("document", '{"a":"<script>"}'),
-    ):
-        page = Page(await house.ask("GET", f"/browse?key={quote(key, safe='')}"))
-        assert value in page.text
-        assert '1) "0"' not in page.text  # a scan cursor
-        assert page.names.count("script") == 1
-    assert "No matching keys" in Page(await house.ask("GET", "/browse?prefix=none")).text
 
 
 async def test_console_keeps_no_connection_state(house: HttpHarness) -> None:
@@ -166,16 +135,6 @@ async def test_form_values_are_escaped(house: HttpHarness) -> None:
         page = Page(response)
         assert ("value", text) in page.attributes
         assert page.names.count("script") == 1
-
-
-async def test_key_browser_links_preserve_binary_keys(house: HttpHarness) -> None:
-    client, prefix = house.world.connect(), b"\xff &+/"
-    for number in range(KEYS_PER_PAGE + 1):
-        client("SET", prefix + b"%d" % number, "stored")
-    page = Page(await house.ask("GET", f"/browse?prefix={quote(prefix)}"))
-    *_, last_key, next_page = (str(value) for name, value in page.attributes if name == "href")
-    assert "stored" in Page(await house.ask("GET", last_key)).text
-    assert Page(await house.ask("GET", next_page)).text.count("no expiry") == 1
 
 
 PAGES = ("/", "/browse", "/browse?key=k", "/command", "/do/split?which=1")
@@ -235,6 +194,7 @@ async def test_overview_works_with_every_command_disabled(house: HttpHarness) ->
 @pytest.mark.parametrize("setting", ["maxmemory 1", "maxclients 1", "redirect moved", "slowlog-max-len 0"])
 async def test_pages_work_with_restrictive_settings(house: HttpHarness, setting: str) -> None:
     client = house.world.connect()
+    client("SET k 1")
     assert client(f"CONFIG SET {setting}") == client("SELECT 0")
     assert await statuses(house) == [200] * 5
 

@@ -11,12 +11,12 @@ import trio
 
 from redraft.acl.rules import parse_user
 from redraft.assembly.commands import TABLE
-from redraft.http import pages
+from redraft.http import pages, usage
 from redraft.http.actions import ACTIONS
 from redraft.http.application import routes
 from redraft.http.gate import PUBLIC_PATHS
 from redraft.http.openapi import RIGHTS
-from redraft.http.overview import LOCAL_PANELS
+from redraft.http.overview import PANELS
 from redraft.node.stats.command_stats import public
 from redraft.server.web import node_view
 from support.http_harness import Answer, HttpHarness
@@ -29,14 +29,19 @@ PAGE_RIGHTS = {
     "/": ["redraft|overview"],
     "/events": ["redraft|overview"],
     "/browse": ["scan"],
+    "/usage": ["scan"],
+    "/browse/ttl": ["pexpire"],
+    "/browse/delete": ["del"],
     "/do/{action}": ["redraft|remove"],
 }
-BODIES = {"/members": b'{"address": "no port"}', "/shards/{shard}/leader": b'{"node": 1}'}
+EDIT_RIGHTS = {("get", "/browse/edit"): ["type", "get"], ("post", "/browse/edit"): ["type", "get", "set"]}
+BODIES = {"/browse/ttl": b"seconds=5", "/browse/edit": b"action=save&value=1", "/members": b'{"address": "no port"}', "/shards/{shard}/leader": b'{"node": 1}'}
 
 
 @pytest.fixture
 async def server(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> HttpHarness:
     monkeypatch.setattr(pages, "UPDATE_SECONDS", 0)
+    monkeypatch.setattr(usage, "MIN_TRAFFIC_SECONDS", 0)
     monkeypatch.setattr(pages, "UPDATES_PER_REQUEST", 1)
     server = HttpHarness(World(enable_debug_command="yes"))
     await nursery.start(server.run)
@@ -55,7 +60,7 @@ def take_denials(server: HttpHarness) -> list[tuple[bytes, bytes, bytes]]:
 
 
 async def ask(server: HttpHarness, method: str, path: str, body: bytes | None = None, **headers: str) -> Answer:
-    url = path.format(key="k", node=7, shard=1, action="remove?which=7")
+    url = path.format(key="k", node=7, shard=1, action="remove?which=7") + ("?key=k" if "/browse/" in path else "")
     return await server.ask(method, url, body or BODIES.get(path), Authorization=ALICE, **headers)
 
 
@@ -71,7 +76,8 @@ async def test_every_route_needs_valid_credentials(server: HttpHarness) -> None:
 @pytest.mark.slow
 async def test_every_route_needs_exactly_its_documented_commands(server: HttpHarness) -> None:
     for method, path in OPERATIONS:
-        needed = [] if path in NEED_NO_RIGHTS else PAGE_RIGHTS.get(path) or RIGHTS[method.lower(), path]
+        rights = RIGHTS | EDIT_RIGHTS
+        needed = [] if path in NEED_NO_RIGHTS else PAGE_RIGHTS.get(path) or rights[method.lower(), path]
         for name in needed:
             grant(server, f"~* +@all -{name}")
             assert (await ask(server, method, path)).status == 403, (method, path, name)
@@ -106,6 +112,8 @@ async def test_key_patterns_hold_for_every_way_to_reach_a_key(server: HttpHarnes
             assert (await ask(server, method, "/kv/k", **headers)).status == 403
     for path in ("/kv/k?stale=1", "/browse?key=k"):
         assert (await ask(server, "GET", path)).status == 403
+    for path in ("/browse/edit", "/browse/ttl", "/browse/delete"):
+        assert (await ask(server, "POST", path)).status == 403
     batch = await ask(server, "PUT", "/kv/batch", b'[{"key": "own", "value": "1"}, {"key": "k", "delete": true}]')
     assert (batch.json["done"], batch.json["failed"][0]["error"][:6]) == (1, "NOPERM")
     assert take_denials(server) == [(b"alice", b"key", b"k")]
@@ -120,7 +128,7 @@ async def test_a_denied_readwrite_leaves_no_connection_reading_stale_data(server
 
 
 async def test_panels_and_actions_follow_their_commands(server: HttpHarness) -> None:
-    for call in (*LOCAL_PANELS.values(), (b"REDRAFT", b"MOVES")):
+    for call in (*PANELS.values(), (b"REDRAFT", b"MOVES")):
         grant(server, f"+@all -{b'|'.join(call).decode().lower()}")
         for path in ("/", "/events"):
             body = (await ask(server, "GET", path)).body
