@@ -72,7 +72,10 @@ def test_a_gateway_of_one_node_serves_tools_and_stops_if_the_cluster_is_replaced
         for port in (member.port, gateway.port):
             for words in (["health"], ["health", "--here"], ["status"]):
                 assert main([*words, "-a", f"127.0.0.1:{port}"]) == 0
-        for path in ("readyz", "metrics", ""):
+        assert gateway.client().info()["db0"]["keys"] == 1
+        for words in (["backup", "--to", tmp_path / "backup"], ["export", "--rdb", tmp_path / "a.rdb"], ["split", 1]):
+            assert main([*map(str, words), "-a", f"127.0.0.1:{gateway.port}"]) == 0
+        for path in ("readyz", "metrics", "", "browse"):
             with urlopen(f"http://127.0.0.1:{gateway.wait_http_port()}/{path}") as response:
                 assert response.read()
         member.kill()

@@ -53,6 +53,23 @@ def test_an_open_page_follows_the_cluster_through_an_outage(cluster: RealCluster
         shows("main", "Done.")
         chromium.open(f"{url}/browse?prefix=%7Ba%7D12")
         assert chromium.run("return document.querySelectorAll('tbody tr').length") == 45
+        chromium.open(f"{url}/browse?match=%7Ba%7D1%3F")
+        shows("main", "10 keys on this page")
+        stored = b"\n</textarea><img src=x>\n"
+        cluster.client(2).set("note", stored, ex=1000)
+        chromium.open(f"{url}/browse/edit?key=note")
+        chromium.run("document.querySelector('textarea').value += 'é'")
+        click("[value=save]")
+        shows("pre", "<img src=x> é")
+        assert cluster.client(3).get("note") == stored + "é".encode()
+        for path in ("browse?key=note", "browse", "usage"):
+            chromium.resize(340, 800)
+            chromium.open(f"{url}/{path}")
+            assert chromium.run("return document.documentElement.scrollWidth <= innerWidth")
+        shows("#sizes", "1,234")
+        chromium.open(url)
+        chromium.run("const list = document.querySelector('[name=node]'); list.value = 2; list.onchange()")
+        eventually(lambda: "node=2" in chromium.run("return location.search"))
         chromium.open(f"{url}/command")
         chromium.run("document.querySelector('[name=line]').value = 'PING'")
         click("button")

@@ -68,6 +68,7 @@ def test_a_large_database_is_estimated_and_its_large_values_are_found(
     monkeypatch: pytest.MonkeyPatch, is_spilled: bool
 ) -> None:
     monkeypatch.setattr(key_sample, "SAMPLED_KEYS", 800)
+    monkeypatch.setattr(key_sample, "WHOLE_FACTOR", 2)
     world = World(paged_value_size=50_000)
     client = world.connect()
     client(*fill("session:", 1500, 10))
@@ -110,7 +111,7 @@ def test_traffic_is_sampled_at_every_gateway_and_only_on_request(fleet: GatewayF
         assert traffic.hottest[0] == (pytest.approx(3), 0, b"hot:1")
     other.clock.ns += RUN_NS
     other.settle()
-    assert not other.node.stats.requests.sample_listeners
+    assert other.node.stats.requests.on_sample is None
 
 
 def test_clients_and_their_commands_are_seen_from_every_node(fleet: GatewayFleet) -> None:

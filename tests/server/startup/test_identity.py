@@ -224,7 +224,7 @@ def test_a_node_killed_while_joining_is_admitted_once(path: Path, monkeypatch: p
     monkeypatch.setattr(join, "connect", connect)
     with pytest.raises(KeyboardInterrupt):
         identity(path, "--join", "h:1")
-    with pytest.raises(UserError, match="NOAUTH"):
+    with pytest.raises(UserError, match="missing cluster secret"):
         identity(path, "--join", "h:1")
     assert [each.name for each in path.iterdir()] == []
     with pytest.raises(KeyboardInterrupt):

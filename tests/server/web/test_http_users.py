@@ -35,7 +35,12 @@ PAGE_RIGHTS = {
     "/do/{action}": ["redraft|remove"],
 }
 EDIT_RIGHTS = {("get", "/browse/edit"): ["type", "get"], ("post", "/browse/edit"): ["type", "get", "set"]}
-BODIES = {"/browse/ttl": b"seconds=5", "/browse/edit": b"action=save&value=1", "/members": b'{"address": "no port"}', "/shards/{shard}/leader": b'{"node": 1}'}
+BODIES = {
+    "/browse/ttl": b"seconds=5",
+    "/browse/edit": b"action=save&value=1",
+    "/members": b'{"address": "no port"}',
+    "/shards/{shard}/leader": b'{"node": 1}',
+}
 
 
 @pytest.fixture

@@ -13,6 +13,7 @@ import trio
 from redraft.acl.rules import parse_user
 from redraft.http.browser import edits, key_list, key_page
 from redraft.http.browser.key_list import KEYS_PER_PAGE
+from redraft.http.plots import format_quantity
 from redraft.http.stored_text import needs_escapes, parsed, shown
 from redraft.keyspace.scan_index import POSITIONS
 from support.html_pages import EVIL, Page
@@ -90,7 +91,7 @@ async def test_a_row_has_the_type_length_size_and_ttl(site: HttpHarness, client:
     jobs, log, text = (await visit(site, "/browse")).rows
     assert (jobs[:3], jobs[4], log[2]) == (["jobs", "list", "3 elements"], "no expiry", "2 entries")
     assert (text[:3], text[4]) == (["text", "string", "5,000 bytes"], "2 h")
-    assert text[3] in ("5.1 kB", "5.2 kB")
+    assert text[3] == format_quantity(client("MEMORY USAGE text"), "B")
 
 
 async def test_each_database_is_browsed_and_changed_by_itself(site: HttpHarness, client: Client) -> None:

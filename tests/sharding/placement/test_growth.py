@@ -176,7 +176,7 @@ def test_members_and_gateways_follow_the_settings_and_differences_are_reported()
     run(fleet, "CONFIG SET once-window 9", 2)
     warning = json.loads(run(fleet, "REDRAFT OVERVIEW"))["warnings"][-1]
     assert warning == "once-window differs: 6 at node 1,3 and gateway 10.0.0.99:6379, 9 at node 2"
-    assert "on a gateway" in str(say(fleet, gateway.connect(), "CONFIG SET replicas 2"))
+    assert "send it by itself" in str(say(fleet, gateway.connect(), "CONFIG SET replicas 2 once-window 1"))
     assert "own requirepass" in str(run(fleet, "REDRAFT CONFIGURE requirepass x"))
     for name in ("databases", "enable-debug-command"):
         assert "cannot change at run time" in str(run(fleet, f"REDRAFT UNCONFIGURE {name}"))

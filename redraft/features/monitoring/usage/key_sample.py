@@ -28,6 +28,8 @@ from redraft.slots import key_slot
 
 SAMPLED_KEYS = 10_000
 """How many keys a node draws, over all its shards and databases."""
+WHOLE_FACTOR = 5
+"""A database with at most this many times its share of the draws is read whole."""
 MIN_SAMPLED_KEYS = 20
 """The minimum for each database of each shard."""
 LARGE_VALUES = 1000
@@ -131,7 +133,7 @@ class _Run:
     ) -> Steps[None]:
         size = database.size
         self._sample.total_keys += size
-        if size <= quota:
+        if size <= WHOLE_FACTOR * quota:
             certain = yield from _all_keys(database)
             drawn = []
         else:
