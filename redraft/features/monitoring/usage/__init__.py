@@ -6,7 +6,7 @@ Nothing here runs until a page asks, and the work of each answer is bounded, wha
 |---|---|---|
 | `key_sample` | Which prefixes and keys take the memory? | The leaders |
 | `traffic_sample` | Which prefixes and keys get the commands? | The clients' nodes and gateways |
-| `client_activity` | Which clients are active, and which commands are frequent, slow or failing? | All nodes and gateways |
+| `client_activity` | Which clients are active, and which commands are slow? | All nodes and gateways |
 
 `common.usage` has the results' types.
 """
