@@ -82,7 +82,7 @@ there needs one too.
 | 36    | Filters, sketches, time series and vector sets             | datatypes                                |
 | 36    | Commands and options of Redis 8.10, and CLUSTERSCAN        | commands.newer_options                   |
 | 36    | Images have a key index, so keys can spill (format 4)      | keyspace.spill                           |
-| 36    | CONFIG at a gateway reaches the members                    | features.admin.member_settings           |
+| 36    | INFO and CONFIG at a gateway reach the members             | features.admin.member_settings           |
 """
 
 FIRST = 1

@@ -120,6 +120,7 @@ REVIEWED = {
     "Statistics, or not used by commands": {
         "common/addresses.py": ".isdecimal urllib", "common/clock.py": "time", "rdb/disk_join.py": "marshal sqlite3",
         "common/request_latency.py": "math.exp2 math.log2", "shard/error_counts.py": ".isprintable",
+        "common/spelling.py": "difflib",
         "datatypes/all.py": "importlib", "values/composite.py": "types",
         "shard/hot_keys.py": "statistics", "common/certificate_dates.py": "base64 datetime",
     },

@@ -17,7 +17,7 @@ from redraft.http.actions import ACTIONS
 from redraft.http.parameters import int_query
 from redraft.http.plots import charts
 from redraft.http.slot_map import slot_maps
-from redraft.http.view import Argv, NodeView, missing_right
+from redraft.http.view import Argv, NodeView, may_show, missing_right
 from redraft.ids import NodeId
 
 OVERVIEW = (b"REDRAFT", b"OVERVIEW")
@@ -53,11 +53,10 @@ class ChartChoice(NamedTuple):
 async def overview(node: NodeView, choice: ChartChoice) -> dict[str, Any]:
     """Return the variables of `panels.html`. In place of the content of a hidden panel, a string gives the reason."""
     view, activity, clients, is_archiving = await node.cluster_state(choice.node)
-    enabled = node.command_summaries()
     of_cluster = clients._asdict()
     panels: dict[str, Any] = {}
     for name, call in PANELS.items():
-        if not (node.permits(call) and call[0].decode().lower() in enabled):
+        if not may_show(node, call):
             panels[name] = missing_right(call)
         else:
             panels[name] = of_cluster[name] if name in of_cluster else node.local_panel(name)

@@ -9,7 +9,8 @@ from typing import Any, NamedTuple
 from redraft.common.key_prefix import redacted, top_prefix
 from redraft.common.usage import HotKey, LargeKey, PrefixSize, PrefixTraffic
 from redraft.http.browser.location import browser_url
-from redraft.http.view import Argv, NodeView, missing_right
+from redraft.http.problems import Problem
+from redraft.http.view import Argv, NodeView, may_show, missing_right
 
 SCAN = (b"SCAN", b"0")
 """The right to open the page, since it shows the names of keys."""
@@ -39,15 +40,24 @@ def _memory_usage(key: bytes) -> Argv:
 
 async def usage(node: NodeView) -> dict[str, Any]:
     """Return the variables of `usage.html`. In place of the rows of a hidden table, a string gives the reason."""
-    shows_traffic = node.permits(HOT_KEYS)
+    if not node.is_enabled(SCAN):
+        raise Problem(404, "this page needs the command SCAN, which is renamed or disabled")
+    may_select = may_show(node, (b"SELECT", b"1"))
+    shows_sizes = node.is_enabled(_memory_usage(b""))
+
+    def visible[Row: (PrefixSize, PrefixTraffic, LargeKey, HotKey)](rows: list[Row]) -> list[Row]:
+        return [row for row in rows if may_select or row.database == 0]
+
+    shows_traffic = may_show(node, HOT_KEYS)
     if shows_traffic:
         await node.traffic_sample()  # starts the sampling, which continues while the keys are examined
     sample, missing_shards = await node.key_sample()
+    largest = [key for key in visible(sample.largest) if shows_sizes and node.permits(_memory_usage(key.key))]
     context: dict[str, Any] = {
         "sample": sample,
         "missing_shards": missing_shards,
-        "sizes": prefix_rows(sample.prefixes, lambda row: [row.size_bytes, row.keys, row.keys_with_ttl]),
-        "largest": _linked(key for key in sample.largest if node.permits(_memory_usage(key.key))),
+        "sizes": prefix_rows(visible(sample.prefixes), lambda row: [row.size_bytes, row.keys, row.keys_with_ttl]),
+        "largest": _linked(largest),
     }
     if not shows_traffic:
         return context | {"traffic": None, "rates": missing_right(HOT_KEYS), "hottest": missing_right(HOT_KEYS)}
@@ -57,8 +67,8 @@ async def usage(node: NodeView) -> dict[str, Any]:
         traffic = await node.traffic_sample()
     return context | {
         "traffic": traffic,
-        "rates": prefix_rows(traffic.prefixes, lambda row: [row.commands, row.writes, row.request_bytes]),
-        "hottest": _linked(traffic.hottest),
+        "rates": prefix_rows(visible(traffic.prefixes), lambda row: [row.commands, row.writes, row.request_bytes]),
+        "hottest": _linked(visible(traffic.hottest)),
     }
 
 

@@ -70,6 +70,9 @@ class NodeView(Protocol):
     def require(self, *commands: Argv) -> None:
         """Raise DeniedError, and record it in ACL LOG, unless the user may make all these calls."""
 
+    def is_enabled(self, command: Argv) -> bool:
+        """Whether a command is neither renamed nor disabled."""
+
     def command_summaries(self) -> dict[str, str]:
         """Return the summaries of the commands that are neither renamed nor disabled, by lower-case name."""
 
@@ -137,3 +140,8 @@ def as_text(value: Any) -> Any:
 def missing_right(call: Argv) -> str:
     """The text that replaces a panel whose command the user may not call."""
     return f"This panel needs the command {b' '.join(call).decode()}."
+
+
+def may_show(node: NodeView, call: Argv) -> bool:
+    """Whether a page may show what a command would return, although it does not execute that."""
+    return node.permits(call) and node.is_enabled(call)

@@ -371,7 +371,7 @@ class SessionContext(CallContext):
     ) -> Any:
         """Like `gather`, for an operation on stored data. A gateway has none, and runs it on the members instead."""
         node = self.node
-        if not node.is_gateway:
+        if not node.is_gateway or self.session.is_internal:  # a script cannot wait for the members
             return self.gather(operation, request, merge)
         members = node.network.members.reachable()
         return node.clients.gatherer.gather(

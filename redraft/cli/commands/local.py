@@ -7,6 +7,7 @@ nodes run; 1 one could not start; 3 the cluster is not running; 5 one is still s
 
 from __future__ import annotations
 
+import argparse
 import os
 import secrets
 import shlex
@@ -102,6 +103,9 @@ def build_parser() -> Parser:
         action="store_true",
         help="start the stopped nodes of the cluster that is running in --dir, and exit",
     )
+    # Earlier releases accepted these abbreviations, which the two flags above would make ambiguous.
+    parser.add_argument("--r", "--re", dest="recommended", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument("--h", action="help", help=argparse.SUPPRESS)
     parser.add_argument("options", nargs="*", metavar="-- OPTION", help="options of `redraft server` for every node")
     return parser
 

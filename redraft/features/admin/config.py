@@ -55,15 +55,14 @@ def get(context: SessionContext, argv: list[bytes]) -> Any:
     if context.node.users.why_untrusted(context.session.user):
         found = [(name, value) for name, value in found if not _may_be_secret(name)]
 
-    def reply(of_members: dict[str, str]) -> Map:
-        return Map([(name.encode(), os.fsencode(of_members.get(name, value))) for name, value in found])
+    def reply(of_nodes: list[dict[str, str]]) -> Map:
+        of_member = of_nodes[1] if len(of_nodes) > 1 else {}  # the first part is the gateway's own
+        return Map([(name.encode(), os.fsencode(of_member.get(name, value))) for name, value in found])
 
     node = context.node
     if not (names := [name for name, _ in found if belongs_to_members(node, name)]):
-        return reply({})
-    # The gateway's own values come first, and are shown only if no member answers.
-    members = node.network.members.reachable()
-    return context.gather(read_settings, names, lambda parts: reply(parts[min(1, len(parts) - 1)]), members)
+        return reply([])
+    return context.gather(read_settings, names, reply, node.network.members.reachable())
 
 
 def _current(node: Node, option: Option) -> Any:
@@ -122,21 +121,18 @@ def set_(context: SessionContext, argv: list[bytes]) -> Any:
 def _set_at_members(
     context: SessionContext, of_members: list[tuple[bytes, bytes]], pairs: list[tuple[bytes, bytes]]
 ) -> Any:
-    """At a gateway, change `of_members` at every reachable member, and then all `pairs` here. The gateway takes the
+    """At a gateway, change all `pairs` here, and then `of_members` at every reachable member. The gateway takes the
     members' settings too, so that it agrees with them on the shared ones."""
     node = context.node
-    node.settings.parse_changes(pairs)
     if any(name.lower() == b"requirepass" for name, _ in pairs):  # it may have to change the users as well
         raise CommandError(f"ERR at a gateway, set requirepass and {of_members[0][0].decode()} in separate commands")
+    node.settings.set_many(pairs)
+    _succeeded(node, SetConfig(pairs))
 
-    def finish(refusals: list[str]) -> Any:
-        if refusal := next(filter(None, refusals), ""):
-            raise CommandError(refusal)
-        node.settings.set_many(pairs)
-        _succeeded(node, SetConfig(pairs))
-        return OK
+    def reply(refusals: list[str]) -> Any:
+        return next((CommandError(refusal) for refusal in refusals if refusal), OK)
 
-    return context.gather_from_data(_set_at_member, of_members, finish)
+    return context.gather_from_data(_set_at_member, of_members, reply)
 
 
 @async_node_operation("config-set", list[tuple[bytes, bytes]], str, CHANGE)
@@ -220,7 +216,7 @@ def unconfigure(context: SessionContext, argv: list[bytes]) -> Any:
 @_sub("CONFIG RESETSTAT", 2, since="2.0.0", summary="Reset the INFO counters", traits="in_place while_unconfirmed")
 def resetstat(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
-    if not node.is_gateway:
+    if not node.features[ClusterInfo].is_used:
         return context.gather(_reset_statistics, None, acknowledge)
     _reset_statistics.start(node, None, lambda part: None)
     return context.reply_after(node.features[ClusterInfo].reset, lambda: OK)
@@ -231,6 +227,7 @@ def _reset_statistics(node: Node, request: None) -> None:
     node.stats.recorder.reset_statistics()
     cache = node.memory.value_cache
     cache.lookups = cache.misses = cache.unloads = cache.pages.reads = cache.pages.writes = 0
+    cache.keys.spills = 0
 
 
 @_sub("CONFIG REWRITE", 2, since="2.8.0", summary="Save the current settings to the configuration file")

@@ -110,7 +110,9 @@ async def _form(location: Location, editing: Editing, item: bytes) -> dict[str, 
 
 
 async def _submit(location: Location, editing: Editing, item: bytes, form: dict[str, str]) -> Response:
-    key, write, delete = location.key, editing.write, editing.delete
+    key = location.key
+    write = editing.write
+    delete = editing.delete
     digest = form.get("digest", "")
     if form.get("action") == "delete" and delete is not None:
         await _change(location, editing, item, digest, lambda old: delete(key, item, old))

@@ -12,7 +12,7 @@ from redraft.http.browser.value_types import VALUE_TYPES
 from redraft.http.parameters import int_query, maybe_raw_query, raw_query
 from redraft.http.problems import Problem
 from redraft.http.scanning import prefix_pattern, scan_page
-from redraft.http.view import Argv, NodeView
+from redraft.http.view import Argv, NodeView, may_show
 from redraft.keyspace.scan_index import POSITIONS
 
 KEYS_PER_PAGE = 50
@@ -83,7 +83,7 @@ async def key_list(node: NodeView, request: Request) -> dict[str, Any]:
     return {
         "database": database,
         "databases": node.databases,
-        "key_counts": await node.key_counts() if node.permits((b"INFO",)) else {},
+        "key_counts": await node.key_counts() if may_show(node, (b"INFO",)) else {},
         "search": search,
         "type_name": type_name,
         "type_names": [*VALUE_TYPES],

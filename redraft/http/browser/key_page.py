@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import re
 from typing import Any
 
@@ -26,6 +25,8 @@ SHOWN_ITEM_BYTES = 400
 MAX_NAME_BYTES = 2000
 """An item with a longer name gets no link, since browsers and proxies limit the length of URLs."""
 MAX_OFFSET = 1 << 62
+MAX_CONTINUATION_BYTES = 3
+_CONTINUATION_BYTES = bytes(range(0x80, 0xC0))
 
 
 async def key_page(location: Location, request: Request) -> dict[str, Any]:
@@ -76,12 +77,17 @@ def _position(start: int, found: int, length: int | None) -> str:
 
 async def _string(location: Location, row: KeyRow, request: Request) -> dict[str, Any]:
     start = int_query(request, "start", 0, 0, MAX_OFFSET)
-    ends = b"%d" % start, b"%d" % (start + STRING_PAGE_BYTES - 1)
-    part = checked(await ask(location.node, b"GETRANGE", location.key, *ends))
+    ends = b"%d" % start, b"%d" % (start + STRING_PAGE_BYTES + MAX_CONTINUATION_BYTES - 1)
+    read = checked(await ask(location.node, b"GETRANGE", location.key, *ends))
+    part = read[:STRING_PAGE_BYTES]
     links = _offset_links(location, start, STRING_PAGE_BYTES, row.length, is_full=len(part) == STRING_PAGE_BYTES)
+    # A character that a page boundary cuts is shown on the earlier page.
+    first = _character_start(read, 0) if start else 0
+    text = read[first : _character_start(read, len(part))]
+    is_binary = needs_escapes(text)
     return {
-        "text": shown(part),
-        "note": "Binary: \\xNN stands for a byte." if needs_escapes(part) else "",
+        "text": shown(part if is_binary else text),
+        "note": "Binary: \\xNN stands for a byte." if is_binary else "",
         "position": f"Bytes {_position(start, len(part), row.length)}" if links else "",
         "links": links,
     }
@@ -121,15 +127,13 @@ async def _items(location: Location, paging: Paging, row: KeyRow, request: Reque
 def _shortened(value: bytes) -> str:
     if len(value) <= SHOWN_ITEM_BYTES:
         return shown(value)
-    return f"{shown(_whole_characters(value[:SHOWN_ITEM_BYTES]))}… ({len(value):,} bytes)"
+    return f"{shown(value[: _character_start(value, SHOWN_ITEM_BYTES)])}… ({len(value):,} bytes)"
 
 
-def _whole_characters(part: bytes) -> bytes:
-    """Drop a UTF-8 character that the end of a part has cut, since it would make a text look binary."""
-    try:
-        return part[: codecs.utf_8_decode(part, "strict", False)[1]]
-    except UnicodeDecodeError:
-        return part
+def _character_start(value: bytes, offset: int) -> int:
+    """The first offset from a given one at which a UTF-8 character can begin."""
+    following = value[offset : offset + MAX_CONTINUATION_BYTES]
+    return offset + len(following) - len(following.lstrip(_CONTINUATION_BYTES))
 
 
 async def _preview(location: Location, kind: ValueType) -> dict[str, Any]:

@@ -97,7 +97,10 @@ class NodeView:
     def in_database(self, number: int) -> NodeView:
         """Return a view whose commands run in one of the `databases`. Raises DeniedError."""
         if number:
-            self.require((b"SELECT", b"%d" % number))
+            select = b"SELECT", b"%d" % number
+            self.require(select)
+            if not self.is_enabled(select):
+                raise DeniedError("SELECT is renamed or disabled, so only database 0 can be used")
         return NodeView(self._node, self._reactor, self._pool, self._activity, self._readiness, self._caller, number)
 
     def is_protected(self) -> bool:
@@ -158,6 +161,10 @@ class NodeView:
         if caller is None or (user := self._node.users.authenticate(caller.name, caller.password)) is None:
             raise DeniedError("the credentials are no longer valid")
         return user
+
+    def is_enabled(self, command: Words) -> bool:
+        """Whether a command is neither renamed nor disabled."""
+        return command[0] in self._node.table.by_name
 
     def command_summaries(self) -> dict[str, str]:
         """Return the summaries of the commands that clients can call by their own names."""

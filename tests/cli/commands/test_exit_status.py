@@ -132,7 +132,7 @@ def test_split_needs_no_warning_and_a_scan_survives_it(redraft: Callable[..., An
 
 
 @pytest.mark.slow
-def test_a_backup_through_a_gateway_is_refused(redraft: Callable[..., Any], tmp_path: Path) -> None:
+def test_a_backup_through_a_gateway_is_taken_from_the_members(redraft: Callable[..., Any], tmp_path: Path) -> None:
     secret = ("--cluster-secret", "s" * 20)
     with ExitStack() as stack:
         member = Server(tmp_path / "member", "--bootstrap", "--initial-shards", "2", *secret).wait_ready()
@@ -140,10 +140,9 @@ def test_a_backup_through_a_gateway_is_refused(redraft: Callable[..., Any], tmp_
         gateway = Server(tmp_path / "gateway", "--gateway", f"127.0.0.1:{member.port}", *secret).wait_ready()
         stack.callback(gateway.kill)
         address = f"127.0.0.1:{gateway.port}"
-        for more in ((), ("--follow",)):
-            done = redraft("backup", "--to", tmp_path / "backups", "-a", address, *more)
-            assert done == (4, "", f"redraft: {address} is a gateway; give the address of a member\n")
-        assert redraft("export", "--rdb", tmp_path / "dump.rdb", "-a", address).status == 4
+        assert redraft("backup", "--to", tmp_path / "backups", "-a", address).status == 0
+        assert redraft("backup", "verify", tmp_path / "backups").status == 0
+        assert redraft("export", "--rdb", tmp_path / "dump.rdb", "-a", address).status == 0
 
 
 @pytest.mark.slow

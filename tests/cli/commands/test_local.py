@@ -118,3 +118,8 @@ def test_flags_that_cannot_be_honoured_leave_no_files(
 ) -> None:
     done = redraft("local", "--dir", tmp_path, *words.split())
     assert (done.status, message in done.err, [*tmp_path.iterdir()]) == (status, True, [])
+
+
+def test_released_abbreviations_keep_their_meaning() -> None:
+    options = local.build_parser().parse_args(["--dir", "demo", "--re"])
+    assert (options.recommended, options.restart) == (True, False)

@@ -89,3 +89,15 @@ def test_the_users_rights_apply(fleet: GatewayFleet) -> None:
     say(fleet, client, "ACL SETUSER app on nopass ~* +@all -@admin", "AUTH app any")
     for line in ("SAVE", "REDRAFT SPLIT 1", "REDRAFT REMOVE 3", "CONFIG SET maxmemory 1"):
         assert str(*say(fleet, client, line)).startswith("NOPERM")
+
+
+@pytest.mark.parametrize("call", ["'LASTSAVE'", "'MEMORY','DOCTOR'", "'MEMORY','STATS'", "'MEMORY','PURGE'", "'INFO'"])
+def test_a_cross_shard_script_does_not_wait_for_the_members(fleet: GatewayFleet, call: str) -> None:
+    client = fleet.add_gateway().connect()
+    assert say(fleet, client, f"EVAL return(redis.call({call})and(1)) 2 a b") == [1]
+
+
+def test_settings_in_a_transaction_take_effect_in_order(fleet: GatewayFleet) -> None:
+    client = fleet.add_gateway().connect()
+    say(fleet, client, "MULTI", "CONFIG SET maxmemory 9000000 maxclients 50", "CONFIG SET maxclients 70", "EXEC")
+    assert (client.world.settings.maxclients, fleet[2].settings.maxmemory) == (70, 9000000)

@@ -6,7 +6,8 @@ from unittest import mock
 
 import pytest
 
-from redraft.features.monitoring.cluster_info import collector
+from redraft.features.monitoring.cluster_info import collector, figures
+from redraft.levels import NEWEST
 from support.fleet import say
 from support.gateways import GatewayFleet
 from support.shards import ShardedWorld, run_with_jobs
@@ -182,3 +183,44 @@ def test_info_in_a_transaction_describes_the_cluster(fleet: GatewayFleet) -> Non
     client = fleet.add_gateway().connect()
     (echo, reply) = say(fleet, client, "SET a 1", "MULTI", "ECHO hi", "INFO keyspace", "EXEC")[-1]
     assert (echo, parsed(reply)) == (b"hi", {"db0": "keys=1,expires=0,avg_ttl=0"})
+
+
+def test_a_late_member_has_one_query_at_a_time(fleet: GatewayFleet) -> None:
+    gateway = fleet.add_gateway()
+    client = gateway.connect()
+    fleet.stalled.add((gateway, 3))
+    say(fleet, client, "INFO")
+    fleet.pass_time(1100)
+    client.replies()
+    for _ in range(10):
+        info(fleet, client)
+    with mock.patch.object(collector, "node_figures", wraps=collector.node_figures) as reports:
+        fleet.stalled.clear()
+        fleet.settle()
+    assert reports.call_count == 2  # the query that it missed, and one more
+
+
+def test_rounds_pause_in_proportion_to_their_cost(fleet: GatewayFleet) -> None:
+    client = fleet.add_gateway().connect()
+
+    def slow_report(node):
+        node.clock.ns += 15_000_000
+        return []
+
+    with mock.patch.object(figures, "replica_keys", slow_report):
+        info(fleet, client)
+    assert say(fleet, client, "INFO") == []
+    fleet.pass_time(100)
+    assert client.replies() == []
+    fleet.pass_time(100)
+    assert len(client.replies()) == 1
+
+
+def test_before_all_members_are_upgraded_a_gateway_counts_its_own_commands(
+    fleet: GatewayFleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(collector, "GATEWAY_ADMINISTRATION", NEWEST + 1)
+    client = fleet.add_gateway().connect()
+    say(fleet, client, "INCR a")
+    say(fleet, fleet[1].connect(), "INCR a")
+    assert calls(info(fleet, client), "incr") == 1

@@ -127,6 +127,9 @@ async def test_large_values_are_shown_in_parts(site: HttpHarness, client: Client
     page = await visit(site, "/browse?key=text")
     assert "Bytes 1 to 32,768 of 80,003" in page.text
     assert "éend" in (await visit(site, page.links["Last"])).text
+    client("SET", "text", "a" + "é" * 20_000)
+    pages = [(await visit(site, f"/browse?key=text&start={start}")).text for start in (0, 32_768)]
+    assert (sum(text.count("é") for text in pages), "Binary" in "".join(pages)) == (20_000, False)
     client("RPUSH", "jobs", *["é" * 150_000] * 5)
     rows = (await visit(site, "/browse?key=jobs")).rows
     assert (len(rows), rows[0][1]) == (3, "é" * 200 + "… (300,000 bytes)")

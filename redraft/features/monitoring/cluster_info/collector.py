@@ -3,9 +3,9 @@
 Many client libraries send INFO on every new connection, so the cost is bounded in three ways:
 
 * One round of queries runs at a time, and serves all callers that have arrived before its start. A caller thus sees
-  the effects of its earlier commands.
+  the effects of its earlier commands. The next round waits as long as the members ask, which grows with their cost.
 * Other gateways are asked at most once a second, and less often if there are many.
-* A member that has missed a round is still asked, but no caller waits for it until it answers again.
+* A member that has missed a round is asked at most once a second, and no caller waits for it until it answers.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from redraft.features.monitoring.cluster_info.counters import ClusterCounters
 from redraft.features.monitoring.cluster_info.figures import FIGURES, Figures, node_figures
 from redraft.features.monitoring.everyone import ask_other_gateways
 from redraft.ids import NodeId
+from redraft.levels import GATEWAY_ADMINISTRATION
 from redraft.node.node import Node
 
 MIN_ROUND_GAP_NS = 10_000_000
@@ -36,6 +37,8 @@ class ClusterInfo:
         self.responding: list[NodeId] = []
         """The members that have answered in the last round."""
         self._late: set[NodeId] = set()
+        self._probed: set[NodeId] = set()
+        """The late members with an unanswered query."""
         self._gateway_rates: dict[NodeId, int] = {}
         """The commands per second of the other gateways."""
         self._waiting: list[Callable[[], None]] = []
@@ -45,6 +48,11 @@ class ClusterInfo:
         self._next_round_ns = 0
         self._next_gateways_ns = 0
         node.network.queries.serve(FIGURES, lambda sender, with_commands: node_figures(node, with_commands))
+
+    @property
+    def is_used(self) -> bool:
+        """Whether this node's reports describe the cluster: it is a gateway, and all members can answer it."""
+        return self._node.is_gateway and self._node.config.metadata.level >= GATEWAY_ADMINISTRATION
 
     def refresh(self, on_done: Callable[[], None], *, with_commands: bool = False) -> None:
         """Call `on_done` once the figures are newer than this call. Statistics by command are updated on request."""
@@ -78,7 +86,8 @@ class ClusterInfo:
 
     def _ask_members(self) -> None:
         node = self._node
-        callers, with_commands = self._waiting, self._wants_commands
+        callers = self._waiting
+        with_commands = self._wants_commands
         self._waiting = []
         self._wants_commands = False
         now_ns = node.clock.monotonic_ns()
@@ -93,6 +102,8 @@ class ClusterInfo:
             self._late.update(awaited)
             self._on_members(answers)
             self.responding = [*answers]
+            pause_ns = max((figures.pause_ns for figures in answers.values()), default=0)
+            self._next_round_ns = max(self._next_round_ns, node.clock.monotonic_ns() + pause_ns)
             self.counters.add(node.id, node_figures(node, with_commands))
             if asks_gateways:
                 # They are asked so rarely that a later caller could not get their statistics by command.
@@ -100,9 +111,14 @@ class ClusterInfo:
             else:
                 self._finish(callers)
 
-        for member in sorted(self._late.intersection(reachable)):
-            node.network.queries.ask(FIGURES, with_commands, [member], self._on_members)
+        for member in sorted(self._late.intersection(reachable) - self._probed):
+            self._probed.add(member)
+            node.network.queries.ask(FIGURES, with_commands, [member], partial(self._on_probed, member))
         node.network.queries.ask(FIGURES, with_commands, awaited, on_members)
+
+    def _on_probed(self, member: NodeId, answers: dict[NodeId, Figures]) -> None:
+        self._probed.discard(member)
+        self._on_members(answers)
 
     def _on_members(self, answers: dict[NodeId, Figures]) -> None:
         self._late.difference_update(answers)

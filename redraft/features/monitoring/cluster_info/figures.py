@@ -16,6 +16,9 @@ MEMORY_COUNTERS = (
     "page_reads", "page_writes",
 )  # fmt: skip
 """The fields of the `memory` section that count events."""
+REPORTING_DIVISOR = 10
+"""A member asks its gateways to pause for so long that reports take at most this fraction of its time."""
+MAX_PAUSE_NS = 1_000_000_000
 
 
 class Replica(msgspec.Struct, frozen=True, array_like=True):
@@ -40,6 +43,8 @@ class Figures(msgspec.Struct, frozen=True):
     replicas: list[Replica]
     memory: Lines
     persistence: Lines
+    pause_ns: int
+    """How long the sender should wait before it asks again."""
 
 
 FIGURES = QueryKind("cluster-info", bool, Figures)
@@ -48,29 +53,34 @@ FIGURES = QueryKind("cluster-info", bool, Figures)
 
 def node_figures(node: Node, with_commands: bool) -> Figures:
     """Read a node's figures. The cost depends on the number of its shards, and not on their size."""
+    began_ns = node.clock.monotonic_ns()
     recorder = node.stats.recorder
     duplicates = recorder.all_duplicates()
     hits, misses = recorder.hits_and_misses()
-    memory = redis_sections.memory(node)
     shards = [shard_ctx.shard for shard_ctx in node.listed_shards()]
     held: dict[int, Shard] = {shard.group: shard for shard in shards if shard.has_data}
-    return Figures(
+    memory = {} if node.is_gateway else redis_sections.memory(node)
+    figures = Figures(
         epoch=f"{node.run_id}-{recorder.resets}",
         counters={
             "total_commands_processed": recorder.commands_processed() - duplicates.commands(),
             "keyspace_hits": hits,
             "keyspace_misses": misses,
             "evicted_keys": sum(shard_ctx.evictor.evicted_keys for shard_ctx in node.shards),
-            **{name: memory[name] for name in MEMORY_COUNTERS},
+            **{name: memory.get(name, 0) for name in MEMORY_COUNTERS},
         },
         errors=recorder.distinct_errors(),
         commands=command_counts(node.table, duplicates) if with_commands else None,
         commands_per_second=node.stats.counters.distinct_operations_per_second(),
         replicas=[
             Replica(keys, shard.keyspace.memory_bytes(), shard.raft.leader is not None)
-            for keys in replica_keys(node)
+            for keys in (replica_keys(node) if held else ())
             if (shard := held.get(keys.shard)) is not None
         ],
         memory=memory if held else {},
         persistence=redis_sections.persistence(node) if held else {},
+        pause_ns=0,
     )
+    took_ns = node.clock.monotonic_ns() - began_ns
+    pause_ns = min(MAX_PAUSE_NS, REPORTING_DIVISOR * took_ns * len(node.peers.gateways()))
+    return msgspec.structs.replace(figures, pause_ns=pause_ns)

@@ -57,9 +57,9 @@ NON_DEFAULT_SECTIONS = ("commandstats", "latencystats", "gatewaystats")
 )  # fmt: skip
 def info(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
-    wanted = _wanted_sections(argv[1:], GATEWAY_SECTIONS if node.is_gateway else SECTIONS)
-    if node.is_gateway:
-        return _info_of_gateway(context, wanted)
+    if node.features[ClusterInfo].is_used:
+        return _info_of_gateway(context, _wanted_sections(argv[1:], GATEWAY_SECTIONS))
+    wanted = _wanted_sections(argv[1:], SECTIONS)
     combined = sorted(wanted & _COMBINED.keys())
     if "replication" in wanted and node.features[StandbyService].status.state.is_recording:
         combined.append("replication")

@@ -199,10 +199,10 @@ def latency_histogram(context: SessionContext, argv: list[bytes]) -> Any:
         )
 
     node = context.node
-    if not node.is_gateway:
-        return context.gather(_command_counts, argv[2:], reply)
     info = node.features[ClusterInfo]
-    names = {each.name for each in public(_named_commands(node, argv[2:]))}
+    if not info.is_used:
+        return context.gather(_command_counts, argv[2:], reply)
+    names = {named.name for named in public(_named_commands(node, argv[2:]))}
     return context.reply_after(
         partial(info.refresh, with_commands=True),
         lambda: reply([[counts for counts in info.counters.commands.values() if counts.name in names]]),

@@ -53,7 +53,8 @@ def gather_client_activity(node: Node, on_done: Callable[[ClientActivity], objec
 def recent_clients(node: Node) -> list[dict[str, str]]:
     """Some CLIENT LIST fields of the most recently active clients, without peers and HTTP requests."""
     sources = reversed(node.registry.clients.values()), reversed(node.stats.requests.unsearched)
-    sessions = filter(is_redis_client, {each: None for source in sources for each in islice(source, MAX_CANDIDATES)})
+    candidates = {session: None for source in sources for session in islice(source, MAX_CANDIDATES)}
+    sessions = filter(is_redis_client, candidates)
     found = []
     for session in nlargest(MAX_ROWS, sessions, key=lambda session: session.last_active_ms):
         fields = dict(field.partition("=")[::2] for field in describe(session, node).rstrip("\n").split(" "))
@@ -62,14 +63,15 @@ def recent_clients(node: Node) -> list[dict[str, str]]:
 
 
 def _report(node: Node) -> _Report:
-    recorder, census = node.stats.recorder, node.registry.census.totals()
+    recorder = node.stats.recorder
+    census = node.registry.census.totals()
     counts = command_counts(node.table, recorder.all_duplicates())
     administrative = {command.name for command in public(node.table) if "admin" in command.flags}
     return _Report(
         connections=census.clients - census.traits[Trait.HTTP],
         clients=recent_clients(node),
         slowlog=recorder.slowlog.entries(MAX_ROWS),
-        commands=[each for each in counts if each.name not in administrative],  # nodes send those to each other
+        commands=[count for count in counts if count.name not in administrative],  # nodes send those to each other
         errors=recorder.distinct_errors(),
     )
 

@@ -87,7 +87,8 @@ class KeySampler:
             self._node.clients.incremental.start(_Run(self._node).steps(), self._respond)
 
     def _respond(self, result: object) -> None:
-        waiting, self._waiting = self._waiting, []
+        waiting = self._waiting
+        self._waiting = []
         for respond in waiting:
             respond(result if isinstance(result, KeySample) else KeySample())  # an error has been logged
         self._node.registry.timers.at(0, lambda: None)  # request a tick, since this one may have sent its frames
@@ -119,9 +120,7 @@ class _Run:
             large_quota = max(MIN_SAMPLED_KEYS, LARGE_VALUES // len(databases))
             try:
                 steps = self._examine(shard_ctx, number, database, quota, large_quota)
-                # Between two steps, the database may be flushed, swapped or replaced by a snapshot.
-                while shard_ctx.shard.keyspace.databases.get(number) is database and next(steps, True) is None:
-                    yield
+                yield from _while_current(shard_ctx, number, database, steps)
             except ColdReadError:  # the replica has halted
                 unreadable.add(shard_ctx)
         self._sample.shards = [shard_ctx.shard.group for shard_ctx in led if shard_ctx not in unreadable]
@@ -159,7 +158,8 @@ class _Run:
     def _count(
         self, shard_ctx: ShardContext, number: int, database: Database, weighted: Iterable[tuple[bytes, float]]
     ) -> None:
-        hidden, now_ms = shard_ctx.shard.keyspace.hidden(), shard_ctx.clocks.now_ms()
+        hidden = shard_ctx.shard.keyspace.hidden()
+        now_ms = shard_ctx.clocks.now_ms()
         found = []
         for key, weight in weighted:
             if (type_name := database.type_name(key, now_ms)) is None or (hidden and key_slot(key) in hidden):
@@ -171,6 +171,16 @@ class _Run:
             row.keys_with_ttl += weight * (database.deadline(key) is not None)
             row.size_bytes += weight * size_bytes
         self._sample.largest = nlargest(MAX_KEYS, {*self._sample.largest, *found})
+
+
+def _while_current(shard_ctx: ShardContext, number: int, database: Database, steps: Steps[None]) -> Steps[None]:
+    """Run steps until they end, or until their database is flushed, swapped or replaced by a snapshot."""
+    while shard_ctx.shard.keyspace.databases.get(number) is database:
+        try:
+            next(steps)
+        except StopIteration:
+            return
+        yield
 
 
 def _all_keys(database: Database) -> Steps[list[bytes]]:
