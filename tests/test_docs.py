@@ -1,8 +1,9 @@
-"""The manual's links and its references to files, tests, faults and seeded bugs are valid."""
+"""The manual has a complete index, and valid links and references to files, tests, faults and seeded bugs."""
 
 from __future__ import annotations
 
 import re
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ from sim.seeded_bugs.mutations import MUTATIONS
 
 ROOT = Path(__file__).parents[1]
 DOCS = ROOT / "docs"
+INDEX = DOCS / "README.md"
 REGRESSIONS = ROOT / "tests" / "README.md"
 REPOSITORY_PATH = re.compile(r"`((?:redraft|tests|tools)/[a-z0-9_/.-]+)(?:::(\w+))?`")
 RELATIVE_TEST_PATH = re.compile(r"`(?!redraft/|tests/|tools/)(\w+/[\w/]+\.(?:py|txt))(?:::(\w+))?`")
@@ -48,6 +50,19 @@ def test_local_links_resolve(page: Path) -> None:
         target = page.parent / path if path else page
         assert target.exists(), path
         assert not anchor or anchor in anchors(target), f"{path}#{anchor}"
+
+
+def test_the_index_lists_every_page() -> None:
+    listed = {DOCS / path for path, _ in LOCAL_LINK.findall(prose(INDEX))}
+    assert set(DOCS.rglob("*.md")) - listed == {INDEX}
+
+
+def test_each_page_of_the_guide_ends_with_a_link_to_the_next() -> None:
+    guide = re.findall(r"^\d+\. \[.+?\]\((.+?)\)", prose(INDEX), re.MULTILINE)
+    assert {page.name for page in DOCS.glob("*.md")} == {*guide, INDEX.name, "architecture.md"}
+    for name, following in pairwise([*guide, INDEX.name]):
+        last_line = (DOCS / name).read_text().splitlines()[-1]
+        assert [path for path, _ in LOCAL_LINK.findall(last_line)] == [following], name
 
 
 def test_listed_regression_tests_exist() -> None:
