@@ -175,12 +175,14 @@ class ThreeNodes(ABC):
 
     def restore(self) -> None:
         redraft("backup", "--to", self.directory / "backup", "-a", self.address(2))
-        digest = ask(self.servers[2], "DEBUG DIGEST")
-        self.kill(*self.servers)
-        redraft("restore", "--from", self.directory / "backup", "--dir", self.directory / "n5")
-        self.start(5)
-        if ask(self.servers[5], "DEBUG DIGEST") != digest:
-            sys.exit("the restored node has a different digest")
+        with ThreadPoolExecutor(1) as pool:  # each digest takes one core for minutes
+            expected = pool.submit(ask, self.servers[2], "DEBUG DIGEST")
+            redraft("restore", "--from", self.directory / "backup", "--dir", self.directory / "n5")
+            sources = [*self.servers]
+            self.start(5)
+            if ask(self.servers[5], "DEBUG DIGEST") != expected.result():
+                sys.exit("the restored node has a different digest")
+        self.kill(*sources)
 
     # Checks.
 
