@@ -103,7 +103,7 @@ class LocalCluster:
         self._members = [child for child in children if not child.is_gateway]
         self._gateways = [child for child in children if child.is_gateway]
         self._supervised: dict[str, trio.Event] = {}
-        """The children that `_supervise` watches, each with an event that is set when it lets go of them."""
+        """The children that `_supervise` watches, each with an event that is set when it stops watching."""
         self._last_lines: dict[str, str] = {}
         self._width = max(len(child.name) for child in children)
         self._processes: dict[str, trio.Process] = {}
