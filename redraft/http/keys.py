@@ -7,7 +7,6 @@ with `If-Match` runs as a script, so the compare-and-set is atomic through any n
 from __future__ import annotations
 
 import hashlib
-import math
 from typing import Any, Literal
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
@@ -18,7 +17,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from redraft.http.bodies import read_body
-from redraft.http.parameters import int_query, raw_query
+from redraft.http.parameters import int_query, parse_ttl_ms, raw_query
 from redraft.http.problems import Problem, checked
 from redraft.http.scanning import prefix_pattern, scan_page
 from redraft.http.view import Argv, NodeView, ask
@@ -31,7 +30,6 @@ DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE = 100, 1000
 """Default and maximum number of keys per page."""
 MAX_WRITES = 10_000
 """Maximum number of writes per batch."""
-MAX_SECONDS = 1e9
 
 SET_IF = rb"""local old = redis.call('GET', KEYS[1])
 if not old or not string.find(ARGV[1], '"' .. redis.sha1hex(old) .. '"', 1, true) then return 0 end
@@ -195,15 +193,7 @@ def _flag(request: Request, name: str) -> bool:
 
 def _expiry(word: str | float | None) -> Argv:
     """Convert a TTL in seconds to SET arguments. Raises Problem."""
-    if word is None:
-        return ()
-    try:
-        seconds = float(word)
-    except ValueError:
-        seconds = math.nan
-    if not 0.001 <= seconds <= MAX_SECONDS:
-        raise Problem(400, f"ttl must be from 0.001 to {MAX_SECONDS:.0f} seconds")
-    return b"PX", b"%d" % round(seconds * 1000)
+    return () if word is None else (b"PX", b"%d" % parse_ttl_ms(word, 0.001))
 
 
 def _command(write: Write) -> Argv:

@@ -10,7 +10,8 @@ from starlette.responses import JSONResponse, Response
 
 from redraft import __version__
 from redraft.http.gate import PUBLIC_PATHS
-from redraft.http.keys import DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, MAX_SECONDS, MAX_WRITES
+from redraft.http.keys import DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, MAX_WRITES
+from redraft.http.parameters import MAX_TTL_SECONDS
 from redraft.keyspace.scan_index import POSITIONS
 
 Json = dict[str, Any]
@@ -79,7 +80,7 @@ _WRITE: Json = {
         "value": {"type": "string", "description": "The value, as text."},
         "base64": {"type": "string", "format": "byte", "description": "The value, base64-encoded."},
         "delete": {"const": True, "description": "Delete the key."},
-        "ttl": {"type": "number", "minimum": 0.001, "maximum": MAX_SECONDS, "description": "Seconds."},
+        "ttl": {"type": "number", "minimum": 0.001, "maximum": MAX_TTL_SECONDS, "description": "Seconds."},
     },
     "oneOf": [{"required": ["value"]}, {"required": ["base64"]}, {"required": ["delete"]}],
     "not": {"required": ["delete", "ttl"]},
@@ -160,7 +161,7 @@ PATHS: Json = {
             },
             [
                 _query("ttl", "TTL in seconds; by default the key does not expire.", type="number", minimum=0.001,
-                       maximum=MAX_SECONDS),
+                       maximum=MAX_TTL_SECONDS),
                 _query("nx", "1: only if the key is absent.", type="integer", minimum=0, maximum=1),
                 _IF_MATCH,
                 _REDIRECT,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from urllib.parse import parse_qsl, unquote_to_bytes
 
@@ -9,6 +10,8 @@ from starlette.requests import Request
 
 from redraft.http.bodies import read_body
 from redraft.http.problems import Problem
+
+MAX_TTL_SECONDS = 1e9
 
 
 def maybe_raw_query(request: Request, wanted: bytes) -> bytes | None:
@@ -31,6 +34,17 @@ def int_query(request: Request, name: str, default: int, minimum: int, maximum: 
     if not re.fullmatch(r"[0-9]{1,19}", word) or not minimum <= int(word) <= maximum:
         raise Problem(400, f"{name} must be an integer from {minimum} to {maximum}")
     return int(word)
+
+
+def parse_ttl_ms(word: str | float, min_seconds: float) -> int:
+    """Convert a TTL in seconds to milliseconds, and check its range. Raises Problem."""
+    try:
+        seconds = float(word)
+    except ValueError:
+        seconds = math.nan
+    if not min_seconds <= seconds <= MAX_TTL_SECONDS:
+        raise Problem(400, f"ttl must be from {min_seconds} to {MAX_TTL_SECONDS:.0f} seconds")
+    return round(seconds * 1000)
 
 
 async def read_form(request: Request, max_bytes: int) -> dict[str, str]:

@@ -7,8 +7,6 @@ overwrite an application's write, or hit another element of a queue that has mov
 from __future__ import annotations
 
 import hashlib
-import math
-from collections.abc import Callable
 from typing import Any
 
 from starlette.requests import Request
@@ -16,8 +14,7 @@ from starlette.responses import RedirectResponse, Response
 
 from redraft.http.browser.location import Location, ask_permitted, browser_url
 from redraft.http.browser.value_types import STRING, VALUE_TYPES, Editing
-from redraft.http.keys import MAX_SECONDS
-from redraft.http.parameters import maybe_raw_query, read_form
+from redraft.http.parameters import maybe_raw_query, parse_ttl_ms, read_form
 from redraft.http.problems import Problem, checked
 from redraft.http.rendering import render_page
 from redraft.http.stored_text import needs_escapes, parsed, shown
@@ -26,6 +23,8 @@ from redraft.http.view import Argv, NodeView, ask
 MAX_EDITED_BYTES = 256 << 10
 MAX_FORM_BYTES = 8 * MAX_EDITED_BYTES
 """A byte can take six in a submitted form."""
+MIN_TTL_SECONDS = 1
+"""A shorter TTL would delete the key without a confirmation."""
 ATTEMPTS = 5
 """How often a change is tried while other items of its key change."""
 _CHANGED = "the value has changed since this form was loaded, so nothing was written; reload it to see the new value"
@@ -61,7 +60,8 @@ class Edits:
         if text is not None and not text.strip():
             checked(await ask(location.node, b"PERSIST", location.key))
         else:
-            checked(await ask(location.node, b"PEXPIRE", location.key, b"%d" % _milliseconds(text or "")))
+            ttl_ms = parse_ttl_ms(text or "", MIN_TTL_SECONDS)
+            checked(await ask(location.node, b"PEXPIRE", location.key, b"%d" % ttl_ms))
         return RedirectResponse(location.url(), 303)
 
     async def delete(self, request: Request) -> Response:
@@ -76,17 +76,6 @@ class Edits:
     def _render(self, name: str, location: Location, context: dict[str, Any]) -> Response:
         about_key = {"key": location.key, "database": location.database, "key_url": location.url()}
         return render_page(name, {"user": self._node.user_name, **about_key, **context})
-
-
-def _milliseconds(text: str) -> int:
-    """Parse a TTL in seconds. One of zero would delete the key without a confirmation. Raises Problem."""
-    try:
-        seconds = float(text)
-    except ValueError:
-        seconds = math.nan
-    if not 1 <= seconds <= MAX_SECONDS:
-        raise Problem(400, f"the TTL must be from 1 to {MAX_SECONDS:,.0f} seconds, or empty for no expiry")
-    return round(seconds * 1000)
 
 
 def _digest(value: bytes) -> str:
@@ -105,7 +94,7 @@ async def _form(location: Location, editing: Editing, item: bytes) -> dict[str, 
         "cut_note": f"This is the start of {len(value):,} bytes; {_TOO_LARGE}." if is_cut else "",
         "digest": _digest(value),
         "may_save": editing.write is not None and not is_cut and node.permits(editing.write(key, item, b"")),
-        "may_delete": editing.delete is not None and node.permits(editing.delete(key, item, b"")),
+        "may_delete": editing.delete is not None and all(map(node.permits, _needed(key, editing.delete(key, item)))),
     }
 
 
@@ -115,7 +104,7 @@ async def _submit(location: Location, editing: Editing, item: bytes, form: dict[
     delete = editing.delete
     digest = form.get("digest", "")
     if form.get("action") == "delete" and delete is not None:
-        await _change(location, editing, item, digest, lambda old: delete(key, item, old))
+        await _change(location, editing, item, digest, delete(key, item))
         was_last = checked(await ask(location.node, b"TYPE", key)) == b"none"
         return RedirectResponse(browser_url("", location.database) if was_last else location.url(), 303)
     if form.get("action") != "save" or write is None or "value" not in form:
@@ -124,19 +113,26 @@ async def _submit(location: Location, editing: Editing, item: bytes, form: dict[
         value = parsed(form["value"], is_escaped=form.get("format") == "escaped")
     except ValueError as error:
         raise Problem(400, f"nothing was written: {error}") from None
-    await _change(location, editing, item, digest, lambda old: write(key, item, value))
+    await _change(location, editing, item, digest, [write(key, item, value)])
     return RedirectResponse(location.url(), 303)
 
 
-async def _change(
-    location: Location, editing: Editing, item: bytes, digest: str, change: Callable[[bytes], Argv]
-) -> None:
-    """Execute `change(old value)` if the value still has its digest. The comparison and the change are atomic, unless
-    the user may not use transactions. Raises Problem, DeniedError."""
+def _transaction_commands(key: bytes) -> list[Argv]:
+    return [(b"WATCH", key), (b"MULTI",), (b"EXEC",)]
+
+
+def _needed(key: bytes, change: list[Argv]) -> list[Argv]:
+    """The calls that a user must be allowed in order to make a change."""
+    return change if len(change) == 1 else [*change, *_transaction_commands(key)]
+
+
+async def _change(location: Location, editing: Editing, item: bytes, digest: str, change: list[Argv]) -> None:
+    """Execute `change` if the value still has its digest. The comparison and the change are atomic, unless the user
+    may not use transactions. Raises Problem, DeniedError."""
     node, key = location.node, location.key
     read = editing.read(key, item)
-    node.require(read, change(b""))
-    is_atomic = all(map(node.permits, [(b"WATCH", key), (b"MULTI",), (b"EXEC",)]))
+    node.require(read, *_needed(key, change))
+    is_atomic = all(map(node.permits, _transaction_commands(key)))
     async with node.connection() as ask_all:
         for _ in range(ATTEMPTS):
             replies = await ask_all([(b"WATCH", key), read] if is_atomic else [read])
@@ -144,11 +140,12 @@ async def _change(
             if old is None or _digest(old) != digest:
                 raise Problem(409, _CHANGED)
             if not is_atomic:
-                checked(*await ask_all([change(old)]))
+                checked(*await ask_all(change))
                 return
             checked(*await ask_all([(b"MULTI",)]))  # without it, the change must not be sent
-            _, results = map(checked, await ask_all([change(old), (b"EXEC",)]))
+            *_, results = map(checked, await ask_all([*change, (b"EXEC",)]))
             if results is not None:
-                checked(*results)
+                for result in results:
+                    checked(result)
                 return
     raise Problem(409, "the key changes too often to be edited here, so nothing was written")

@@ -5,6 +5,7 @@ A collection consists of *items*. An item's *name* identifies it in URLs: a fiel
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import batched
@@ -42,8 +43,8 @@ class Editing(NamedTuple):
     """Takes the key and the item's name."""
     write: Callable[[bytes, bytes, bytes], Argv] | None = None
     """Takes the key, the item's name and its new value."""
-    delete: Callable[[bytes, bytes, bytes], Argv] | None = None
-    """Takes the key, the item's name and its present value."""
+    delete: Callable[[bytes, bytes], list[Argv]] | None = None
+    """Takes the key and the item's name. Several commands must run as one transaction."""
     parse: Callable[[Any], bytes | None] = lambda reply: reply
     """Returns the value in the reply to `read`, or None if the item does not exist."""
 
@@ -76,6 +77,12 @@ def _next_offset(cursor: bytes, found: int, count: int) -> bytes | None:
 def _list_items(reply: list[bytes], cursor: bytes, count: int) -> tuple[list[Item], bytes | None]:
     items = [Item(b"%d" % index, value) for index, value in enumerate(reply, int(cursor))]
     return items, _next_offset(cursor, len(items), count)
+
+
+def _delete_element(key: bytes, index: bytes) -> list[Argv]:
+    """No command deletes a list's element by its index, so the element first gets a unique value."""
+    unique = secrets.token_hex().encode()
+    return [(b"LSET", key, index, unique), (b"LREM", key, b"1", unique)]
 
 
 def _score(score: float | None) -> bytes | None:
@@ -132,8 +139,8 @@ VALUE_TYPES: dict[bytes, ValueType] = {
         Paging(("Field", "Value"), _scan(b"HSCAN"), _hash_items),
         Editing(
             read=lambda key, field: (b"HGET", key, field),
-            write=lambda key, field, value: (b"HSET", key, field, value),
-            delete=lambda key, field, value: (b"HDEL", key, field),
+            write=lambda key, field, value: (b"HSETEX", key, b"KEEPTTL", b"FIELDS", b"1", field, value),
+            delete=lambda key, field: [(b"HDEL", key, field)],
         ),
     ),
     b"list": ValueType(
@@ -143,7 +150,7 @@ VALUE_TYPES: dict[bytes, ValueType] = {
         Editing(
             read=lambda key, index: (b"LINDEX", key, index),
             write=lambda key, index, value: (b"LSET", key, index, value),
-            delete=lambda key, index, value: (b"LREM", key, b"1", value),
+            delete=_delete_element,
         ),
     ),
     b"set": ValueType(
@@ -152,7 +159,7 @@ VALUE_TYPES: dict[bytes, ValueType] = {
         Paging(("Member",), _scan(b"SSCAN"), _set_items),
         Editing(
             read=lambda key, member: (b"SISMEMBER", key, member),
-            delete=lambda key, member, value: (b"SREM", key, member),
+            delete=lambda key, member: [(b"SREM", key, member)],
             parse=lambda is_member: b"" if is_member else None,
         ),
     ),
@@ -163,7 +170,7 @@ VALUE_TYPES: dict[bytes, ValueType] = {
         Editing(
             read=lambda key, member: (b"ZSCORE", key, member),
             write=lambda key, member, score: (b"ZADD", key, b"XX", score.strip(), member),
-            delete=lambda key, member, score: (b"ZREM", key, member),
+            delete=lambda key, member: [(b"ZREM", key, member)],
             parse=_score,
         ),
     ),
@@ -177,7 +184,7 @@ VALUE_TYPES: dict[bytes, ValueType] = {
         ),
         Editing(
             read=lambda key, entry_id: (b"XRANGE", key, entry_id, entry_id, b"COUNT", b"1"),
-            delete=lambda key, entry_id, value: (b"XDEL", key, entry_id),
+            delete=lambda key, entry_id: [(b"XDEL", key, entry_id)],
             parse=lambda entries: _entry_text(entries[0][1]) if entries else None,
         ),
     ),

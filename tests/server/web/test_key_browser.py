@@ -199,6 +199,24 @@ async def test_an_item_is_deleted(site: HttpHarness, client: Client, setup: list
     assert (await site.ask("GET", url)).status == 404
 
 
+async def test_an_edited_field_keeps_its_own_ttl(site: HttpHarness, client: Client) -> None:
+    client.pipeline("HSET k a 1", "HEXPIRE k 100 FIELDS 1 a")
+    assert await edit(site, "/browse/edit?key=k&item=a", value="2") == 303
+    assert client.pipeline("HGET k a", "HTTL k FIELDS 1 a") == [b"2", [100]]
+
+
+async def test_the_chosen_one_of_equal_elements_is_deleted(site: HttpHarness, client: Client) -> None:
+    client("RPUSH k a b a c a")
+    url = "/browse/edit?key=k&item=2"
+    fields = (await visit(site, url)).fields | {"action": "delete"}
+    default = parse_user(b"default", b"on nopass ~* +@all")
+    site.world.node.users.replace_all([default, parse_user(b"ann", b"on >word ~* +@all -multi")])
+    login = {"Authorization": "Basic " + b64encode(b"ann:word").decode()}
+    assert (await submit(site, url, fields, **login)).status == 403
+    assert (await submit(site, url, fields)).status == 303
+    assert client("LRANGE k 0 -1") == [b"a", b"b", b"c", b"a"]
+
+
 @pytest.mark.parametrize("value", [b"\nline\n", b"a\r\nb", b"\xff\0\\x41", "é\u0085".encode(), b"C:\\x41", b""])
 async def test_saving_an_unchanged_form_changes_no_byte(site: HttpHarness, client: Client, value: bytes) -> None:
     client("SET", "k", value)
