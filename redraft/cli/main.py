@@ -92,16 +92,22 @@ def _help_request(topic: list[str]) -> list[str]:
     if not topic or topic[0].startswith("-") or topic[0] in (*HELP, *VERSION):
         return []
     name, *rest = topic
-    has_verb = name in overview.COMMANDS and overview.COMMANDS[name].verbs and rest and rest[0].isalpha()
+    if name not in overview.COMMANDS:  # a request for help never fails
+        print(f"redraft: {_unknown_command(name)}", file=sys.stderr)
+        return []
+    has_verb = rest and rest[0] in overview.COMMANDS[name].verbs
     return [name, rest[0], "--help"] if has_verb else [name, "--help"]
+
+
+def _unknown_command(name: str) -> str:
+    return f"unknown command '{name}'{did_you_mean(overview.nearest_command(name))}"
 
 
 def _check_spelling(words: list[str]) -> None:
     """Raise UserError for an unknown command or a misspelled verb. The command's parser refuses other wrong verbs."""
     name, *rest = words
     if name not in overview.COMMANDS:
-        suggestion = did_you_mean(overview.nearest_command(name))
-        raise UserError(f"unknown command '{name}'{suggestion}; see redraft --help", EXIT_USAGE)
+        raise UserError(f"{_unknown_command(name)}; see redraft --help", EXIT_USAGE)
     verbs = overview.COMMANDS[name].verbs
     if rest and rest[0].isalpha() and rest[0] not in verbs and (verb := nearest(rest[0], verbs)):
         suggestion = did_you_mean(f"{name} {verb}")

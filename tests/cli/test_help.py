@@ -55,6 +55,7 @@ def test_the_server_lists_its_common_options_first_and_each_option_once(redraft:
         ("help cluster create", "cluster --help"),
         ("help backup list", "backup list --help"),
         ("help standby promote --force --", "standby promote --help"),
+        ("help backup lst", "backup --help"),
         ("help remove 3", "remove --help"),
     ],
 )
@@ -67,7 +68,6 @@ def test_help_with_a_command_prints_its_help_and_runs_nothing(redraft: Redraft, 
     ("line", "meant"),
     [
         ("stauts", "status"),
-        ("help stauts", "status"),
         ("--verison", "--version"),
         ("switchover", "standby switchover"),
         ("standby swichover", "standby switchover"),
@@ -99,6 +99,12 @@ def test_a_mistyped_name_gets_the_nearest_as_a_suggestion(redraft: Redraft, line
     done = redraft(*line.split())
     assert (done.status, done.out, SECRET in done.err) == (2, "", False)
     assert f"'{meant}'?" in done.err if meant else "?" not in done.err
+
+
+def test_help_with_an_unknown_command_succeeds_and_suggests_one(redraft: Redraft) -> None:
+    done = redraft("help", "stauts")
+    assert (done.status, done.out) == (0, redraft("--help").out)
+    assert "'status'?" in done.err
 
 
 def test_a_mistyped_directive_of_a_file_gets_a_suggestion(redraft: Redraft, tmp_path: Path) -> None:
