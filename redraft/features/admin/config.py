@@ -23,6 +23,7 @@ from redraft.features.monitoring.cluster_info.collector import ClusterInfo
 from redraft.features.pubsub.notifications import Notifications
 from redraft.features.users.editor import Edit
 from redraft.features.users.service import UserService
+from redraft.ids import NodeId
 from redraft.levels import CLUSTER_SETTINGS
 from redraft.node.base.shared_config import ConfigRequest, RewriteConfig, SetConfig
 from redraft.node.node import Node, SessionContext
@@ -122,28 +123,37 @@ def _set_at_members(
     context: SessionContext, of_members: list[tuple[bytes, bytes]], pairs: list[tuple[bytes, bytes]]
 ) -> Any:
     """At a gateway, change all `pairs` here, and then `of_members` at every reachable member. The gateway takes the
-    members' settings too, so that it agrees with them on the shared ones."""
+    members' settings too, so that it agrees with them on the shared ones. The reply is an error that names the
+    members that have missed or refused the change."""
     node = context.node
     if any(name.lower() == b"requirepass" for name, _ in pairs):  # it may have to change the users as well
         raise CommandError(f"ERR at a gateway, set requirepass and {of_members[0][0].decode()} in separate commands")
     node.settings.set_many(pairs)
     _succeeded(node, SetConfig(pairs))
 
-    def reply(refusals: list[str]) -> Any:
-        return next((CommandError(refusal) for refusal in refusals if refusal), OK)
+    def reply(refusals: list[tuple[NodeId, str]]) -> Any:
+        by_member = dict(refusals)
+        problems = [
+            f"node {member}: {by_member.get(member, 'not reachable')}"
+            for member in sorted(node.config.metadata.nodes)
+            if by_member.get(member) != ""
+        ]
+        if problems:
+            raise CommandError(f"ERR CONFIG SET took effect except at {'; '.join(problems)}")
+        return OK
 
     return context.gather_from_data(_set_at_member, of_members, reply)
 
 
-@async_node_operation("config-set", list[tuple[bytes, bytes]], str, CHANGE)
-def _set_at_member(node: Node, pairs: list[tuple[bytes, bytes]], respond: Callable[[str], None]) -> None:
-    """Respond with an error reply, or with an empty string."""
+@async_node_operation("config-set", list[tuple[bytes, bytes]], tuple[NodeId, str], CHANGE)
+def _set_at_member(node: Node, pairs: list[tuple[bytes, bytes]], respond: Callable[[tuple[NodeId, str]], None]) -> None:
+    """Respond with this member's id and its error reply, which is empty after a success."""
     request = SetConfig(pairs)
 
     def on_result(error: CommandError | None) -> None:
         if error is None:
             _succeeded(node, request)
-        respond("" if error is None else error.text)
+        respond((node.id, "" if error is None else error.text))
 
     try:
         if node.server.shared_config is not None:

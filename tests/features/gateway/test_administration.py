@@ -78,6 +78,14 @@ def test_settings_of_the_data_are_those_of_the_members(fleet: GatewayFleet) -> N
     assert fleet[2].settings.once_window == 77
 
 
+def test_a_setting_that_misses_a_member_is_reported(fleet: GatewayFleet) -> None:
+    client = fleet.add_gateway().connect()
+    fleet.unlink(client.world, 3)
+    reply = str(*say(fleet, client, "CONFIG SET maxmemory 7000000"))
+    assert reply == "ERR CONFIG SET took effect except at node 3: not reachable"
+    assert [fleet[member].settings.maxmemory for member in (1, 2, 3)] == [7000000, 7000000, 0]
+
+
 def test_hot_keys_are_measured_at_the_members(fleet: GatewayFleet) -> None:
     client = fleet.add_gateway().connect()
     report = say(fleet, client, "HOTKEYS START METRICS 1 NET", "SET a 1", "HOTKEYS STOP", "HOTKEYS GET")[-1][0]

@@ -13,8 +13,9 @@ def memory(client: Client) -> dict[str, str]:
     return dict(line.split(":") for line in client("INFO memory").decode().splitlines()[1:])
 
 
-def test_info_and_metrics_report_cold_values_and_the_hit_rate() -> None:
+def test_info_and_metrics_report_cold_values_and_the_hit_rate(monkeypatch: pytest.MonkeyPatch) -> None:
     world = ShardedWorld(value_cache_size=1)
+    monkeypatch.setattr(type(world.node.process), "rss_bytes", lambda self: 1 << 20)
     client = world.connect()
     client("MSET", "a", "v" * 10_000, "b", "v" * 10_000)
     world.finish()
@@ -27,6 +28,8 @@ def test_info_and_metrics_report_cold_values_and_the_hit_rate() -> None:
     cold = int(info["value_cache_cold_bytes"])
     assert 10_000 <= cold == int(info["value_cache_resident_bytes"]) < 10_100
     assert int(info["used_memory_rss"]) - int(info["mem_fragmentation_bytes"]) == int(info["allocator_allocated"])
+    other_bytes = world.node.process.startup_rss_bytes + int(info["mem_clients_normal"])
+    assert int(info["allocator_allocated"]) == other_bytes + int(info["used_memory"]) - cold
     metrics = {family.metric.name: family.samples for family in scrape(world.node) if family}
     assert metrics["redraft_value_cache_cold_bytes"] == [((), cold)]
     assert metrics["redraft_value_cache_hit_ratio"] == [((), 0.75)]
