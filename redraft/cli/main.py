@@ -93,7 +93,7 @@ def _help_request(topic: list[str]) -> list[str]:
         return []
     name, *rest = topic
     if name not in overview.COMMANDS:  # a request for help never fails
-        print(f"redraft: {_unknown_command(name)}", file=sys.stderr)
+        print(redact_arguments(f"redraft: {_unknown_command(name)}", topic), file=sys.stderr)
         return []
     has_verb = rest and rest[0] in overview.COMMANDS[name].verbs
     return [name, rest[0], "--help"] if has_verb else [name, "--help"]

@@ -42,11 +42,10 @@ async def usage(node: NodeView) -> dict[str, Any]:
     """Return the variables of `usage.html`. In place of the rows of a hidden table, a string gives the reason."""
     if not node.is_enabled(SCAN):
         raise Problem(404, "this page needs the command SCAN, which is renamed or disabled")
-    may_select = may_show(node, (b"SELECT", b"1"))
     shows_sizes = node.is_enabled(_memory_usage(b""))
 
     def visible[Row: (PrefixSize, PrefixTraffic, LargeKey, HotKey)](rows: list[Row]) -> list[Row]:
-        return [row for row in rows if may_select or row.database == 0]
+        return [row for row in rows if row.database == 0 or may_show(node, (b"SELECT", b"%d" % row.database))]
 
     shows_traffic = may_show(node, HOT_KEYS)
     if shows_traffic:

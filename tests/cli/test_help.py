@@ -105,6 +105,7 @@ def test_help_with_an_unknown_command_succeeds_and_suggests_one(redraft: Redraft
     done = redraft("help", "stauts")
     assert (done.status, done.out) == (0, redraft("--help").out)
     assert "'status'?" in done.err
+    assert SECRET not in redraft("help", f"redis://ann:{SECRET}@localhost").err
 
 
 def test_a_mistyped_directive_of_a_file_gets_a_suggestion(redraft: Redraft, tmp_path: Path) -> None:

@@ -177,12 +177,14 @@ class ThreeNodes(ABC):
         redraft("backup", "--to", self.directory / "backup", "-a", self.address(2))
         with ThreadPoolExecutor(1) as pool:  # each digest takes one core for minutes
             expected = pool.submit(ask, self.servers[2], "DEBUG DIGEST")
-            redraft("restore", "--from", self.directory / "backup", "--dir", self.directory / "n5")
             sources = [*self.servers]
-            self.start(5)
-            if ask(self.servers[5], "DEBUG DIGEST") != expected.result():
-                sys.exit("the restored node has a different digest")
-        self.kill(*sources)
+            try:
+                redraft("restore", "--from", self.directory / "backup", "--dir", self.directory / "n5")
+                self.start(5)
+                if ask(self.servers[5], "DEBUG DIGEST") != expected.result():
+                    sys.exit("the restored node has a different digest")
+            finally:
+                self.kill(*sources)  # after a failure, this also ends the wait for their digest
 
     # Checks.
 

@@ -28,7 +28,7 @@ from redraft.levels import CLUSTER_SETTINGS
 from redraft.node.base.shared_config import ConfigRequest, RewriteConfig, SetConfig
 from redraft.node.node import Node, SessionContext
 from redraft.node.sessions.blocked import Blocked, WaitKind
-from redraft.node.sessions.gather import CHANGE, acknowledge, async_node_operation, node_operation
+from redraft.node.sessions.gather import CHANGE, NO_MEMBER_ANSWERS, acknowledge, async_node_operation, node_operation
 from redraft.node.sessions.probes import READ_CONFIG
 from redraft.node.sessions.session import NO_REPLY, Session
 from redraft.resp.reply import OK, Map
@@ -122,38 +122,47 @@ def set_(context: SessionContext, argv: list[bytes]) -> Any:
 def _set_at_members(
     context: SessionContext, of_members: list[tuple[bytes, bytes]], pairs: list[tuple[bytes, bytes]]
 ) -> Any:
-    """At a gateway, change all `pairs` here, and then `of_members` at every reachable member. The gateway takes the
-    members' settings too, so that it agrees with them on the shared ones. The reply is an error that names the
-    members that have missed or refused the change."""
+    """At a gateway, change all `pairs` here, and then `of_members` at the members. The gateway takes the members'
+    settings too, so that it agrees with them on the shared ones. The reply is an error unless every member confirms."""
     node = context.node
     if any(name.lower() == b"requirepass" for name, _ in pairs):  # it may have to change the users as well
         raise CommandError(f"ERR at a gateway, set requirepass and {of_members[0][0].decode()} in separate commands")
+    queries = node.network.queries
+    asked = [member for member in node.network.members.reachable() if queries.can_reach(member)]
+    if not asked:
+        raise CommandError(NO_MEMBER_ANSWERS)
     node.settings.set_many(pairs)
     _succeeded(node, SetConfig(pairs))
+    problems = dict.fromkeys(sorted(node.config.metadata.nodes), "is unreachable")
+    problems |= dict.fromkeys(asked, "has not confirmed it")
 
-    def reply(refusals: list[tuple[NodeId, str]]) -> Any:
-        by_member = dict(refusals)
-        problems = [
-            f"node {member}: {by_member.get(member, 'not reachable')}"
-            for member in sorted(node.config.metadata.nodes)
-            if by_member.get(member) != ""
-        ]
-        if problems:
-            raise CommandError(f"ERR CONFIG SET took effect except at {'; '.join(problems)}")
-        return OK
+    def ask(on_done: Callable[[], None]) -> None:
+        def on_answers(refusals: dict[NodeId, str]) -> None:
+            for member, refusal in refusals.items():
+                if refusal:
+                    problems[member] = f"has refused it ({refusal.removeprefix('ERR ')})"
+                else:
+                    del problems[member]
+            on_done()
 
-    return context.gather_from_data(_set_at_member, of_members, reply)
+        queries.ask(_set_at_member.kind, of_members, asked, on_answers, timeout_ms=CHANGE.timeout_ms)
+
+    def reply() -> Any:
+        listed = ", ".join(f"node {member} {problem}" for member, problem in problems.items())
+        return CommandError(f"ERR the change is incomplete: {listed}") if problems else OK
+
+    return context.reply_after(ask, reply)
 
 
-@async_node_operation("config-set", list[tuple[bytes, bytes]], tuple[NodeId, str], CHANGE)
-def _set_at_member(node: Node, pairs: list[tuple[bytes, bytes]], respond: Callable[[tuple[NodeId, str]], None]) -> None:
-    """Respond with this member's id and its error reply, which is empty after a success."""
+@async_node_operation("config-set", list[tuple[bytes, bytes]], str, CHANGE)
+def _set_at_member(node: Node, pairs: list[tuple[bytes, bytes]], respond: Callable[[str], None]) -> None:
+    """Respond with an error reply, or with an empty string."""
     request = SetConfig(pairs)
 
     def on_result(error: CommandError | None) -> None:
         if error is None:
             _succeeded(node, request)
-        respond((node.id, "" if error is None else error.text))
+        respond("" if error is None else error.text)
 
     try:
         if node.server.shared_config is not None:
@@ -226,7 +235,7 @@ def unconfigure(context: SessionContext, argv: list[bytes]) -> Any:
 @_sub("CONFIG RESETSTAT", 2, since="2.0.0", summary="Reset the INFO counters", traits="in_place while_unconfirmed")
 def resetstat(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
-    if not node.features[ClusterInfo].is_used:
+    if not node.features[ClusterInfo].describes_cluster:
         return context.gather(_reset_statistics, None, acknowledge)
     _reset_statistics.start(node, None, lambda part: None)
     return context.reply_after(node.features[ClusterInfo].reset, lambda: OK)

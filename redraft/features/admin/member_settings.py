@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from redraft.config.options import DURABILITY, ENCODINGS, EXPIRY, FOR_CONFIG, IMAGE, MEMORY
-from redraft.levels import GATEWAY_ADMINISTRATION
+from redraft.features.monitoring.cluster_info.collector import ClusterInfo
 from redraft.node.node import Node
 from redraft.node.sessions.gather import node_operation
 
@@ -16,7 +16,7 @@ _ALSO_OF_GATEWAYS = ("memory-capacity", "lua-memory-limit", "hz")
 
 def belongs_to_members(node: Node, name: str) -> bool:
     """Whether `node` is a gateway that passes an option on to the members."""
-    if not node.is_gateway or node.config.metadata.level < GATEWAY_ADMINISTRATION:
+    if not node.features[ClusterInfo].describes_cluster:
         return False
     option = FOR_CONFIG.get(name.lower())
     return option is not None and option.section in _SECTIONS and option.name not in _ALSO_OF_GATEWAYS

@@ -18,13 +18,13 @@ from redraft.http.parameters import maybe_raw_query, parse_ttl_ms, read_form
 from redraft.http.problems import Problem, checked
 from redraft.http.rendering import render_page
 from redraft.http.stored_text import needs_escapes, parsed, shown
-from redraft.http.view import Argv, NodeView, ask
+from redraft.http.view import Argv, NodeView, ask, may_show
 
 MAX_EDITED_BYTES = 256 << 10
 MAX_FORM_BYTES = 8 * MAX_EDITED_BYTES
 """A byte can take six in a submitted form."""
 MIN_TTL_SECONDS = 1
-"""A shorter TTL would delete the key without a confirmation."""
+"""A shorter TTL would delete the key almost at once, without a confirmation."""
 ATTEMPTS = 5
 """How often a change is tried while other items of its key change."""
 _CHANGED = "the value has changed since this form was loaded, so nothing was written; reload it to see the new value"
@@ -93,8 +93,8 @@ async def _form(location: Location, editing: Editing, item: bytes) -> dict[str, 
         "is_escaped": needs_escapes(value[:MAX_EDITED_BYTES]),
         "cut_note": f"This is the start of {len(value):,} bytes; {_TOO_LARGE}." if is_cut else "",
         "digest": _digest(value),
-        "may_save": editing.write is not None and not is_cut and node.permits(editing.write(key, item, b"")),
-        "may_delete": editing.delete is not None and all(map(node.permits, _needed(key, editing.delete(key, item)))),
+        "may_save": editing.write is not None and not is_cut and _is_possible(node, [editing.write(key, item, b"")]),
+        "may_delete": editing.delete is not None and _is_possible(node, _needed(key, editing.delete(key, item))),
     }
 
 
@@ -117,6 +117,10 @@ async def _submit(location: Location, editing: Editing, item: bytes, form: dict[
     return RedirectResponse(location.url(), 303)
 
 
+def _is_possible(node: NodeView, calls: list[Argv]) -> bool:
+    return all(may_show(node, call) for call in calls)
+
+
 def _transaction_commands(key: bytes) -> list[Argv]:
     return [(b"WATCH", key), (b"MULTI",), (b"EXEC",)]
 
@@ -132,7 +136,9 @@ async def _change(location: Location, editing: Editing, item: bytes, digest: str
     node, key = location.node, location.key
     read = editing.read(key, item)
     node.require(read, *_needed(key, change))
-    is_atomic = all(map(node.permits, _transaction_commands(key)))
+    if not all(map(node.is_enabled, _needed(key, change))):
+        raise Problem(404, "this change needs a command that is renamed or disabled")
+    is_atomic = _is_possible(node, _transaction_commands(key))
     async with node.connection() as ask_all:
         for _ in range(ATTEMPTS):
             replies = await ask_all([(b"WATCH", key), read] if is_atomic else [read])

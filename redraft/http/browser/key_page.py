@@ -86,7 +86,7 @@ async def _string(location: Location, row: KeyRow, request: Request) -> dict[str
     text = read[first : _character_start(read, len(part))]
     is_binary = needs_escapes(text)
     return {
-        "text": shown(part if is_binary else text),
+        "text": shown(text),
         "note": "Binary: \\xNN stands for a byte." if is_binary else "",
         "position": f"Bytes {_position(start, len(part), row.length)}" if links else "",
         "links": links,

@@ -80,7 +80,7 @@ def _list_items(reply: list[bytes], cursor: bytes, count: int) -> tuple[list[Ite
 
 
 def _delete_element(key: bytes, index: bytes) -> list[Argv]:
-    """No command deletes a list's element by its index, so the element first gets a unique value."""
+    """The commands that delete a list's element by its index. LREM takes a value, so it first gets a unique one."""
     unique = secrets.token_hex().encode()
     return [(b"LSET", key, index, unique), (b"LREM", key, b"1", unique)]
 

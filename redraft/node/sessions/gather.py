@@ -27,6 +27,8 @@ from redraft.node.transport.queries import PeerQueries, QueryKind
 from redraft.resp.encoder import encode
 from redraft.resp.reply import OK, Encoded
 
+NO_MEMBER_ANSWERS = "CLUSTERDOWN no member answers"
+
 type Start[R, P] = Callable[[Any, R, Callable[[P], None]], None]
 """Takes the node, the request, and the callback for the node's part."""
 
@@ -152,7 +154,7 @@ class _Gathering[P]:
         if self._silent:
             return CommandError(f"ERR node {self._silent[0]} is not responding; it may execute the command later")
         if not (parts := (self._local or []) + (self._remote or [])):
-            return CommandError("CLUSTERDOWN no member answers")
+            return CommandError(NO_MEMBER_ANSWERS)
         try:
             return self._merge(parts)
         except CommandError as error:

@@ -74,9 +74,8 @@ class RequestTracer:
         self._clock = node.clock
         self._registry = registry
         self.sampler = RequestSampler(node.run_id, node.started_ns)
-        self._sample_listeners: dict[object, SampleListener] = {}
-        self.on_sample: SampleListener | None = None
-        """Calls all listeners; None while there are none."""
+        self.sample_listeners: dict[object, SampleListener] = {}
+        """The functions that get each sampled request, by their owners."""
         self.on_skipped: Callable[[Session, list[list[bytes]]], None] | None = None
         """Gets each other request."""
         self.traces: dict[Session, list[Trace]] = {}
@@ -104,21 +103,6 @@ class RequestTracer:
         self._unattributed = 0
         self._attribute_at_ns = 0
 
-    def add_sample_listener(self, owner: object, listener: SampleListener) -> None:
-        """Pass each sampled request to a listener, which replaces any earlier one of the same owner."""
-        self._sample_listeners[owner] = listener
-        self.on_sample = self._call_listeners
-
-    def remove_sample_listener(self, owner: object) -> None:
-        """Remove an owner's listener, if it has one."""
-        self._sample_listeners.pop(owner, None)
-        if not self._sample_listeners:
-            self.on_sample = None
-
-    def _call_listeners(self, session: Session, calls: list[list[bytes]], weight: int) -> None:
-        for listener in self._sample_listeners.values():
-            listener(session, calls, weight)
-
     def totals(self) -> dict[str, Latencies]:
         """The results since the start or the last CONFIG RESETSTAT, by kind."""
         return merge_latencies([self._earlier, *(latencies for _, latencies in self._seconds)])
@@ -134,8 +118,9 @@ class RequestTracer:
 
     def begin(self, session: Session, calls: list[list[bytes]]) -> None:
         """Start timing the request that the sampler has chosen, before it is routed."""
-        if self.on_sample is not None:
-            self.on_sample(session, calls, self.sampler.weight)
+        if self.sample_listeners:
+            for listener in self.sample_listeners.values():
+                listener(session, calls, self.sampler.weight)
         received_ns = self.input_ns()
         weight = self.sampler.take(received_ns)
         if session.is_internal or not session.authenticated or (kind := self._classify(session, calls)) is None:

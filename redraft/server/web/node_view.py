@@ -27,6 +27,7 @@ from redraft.features.monitoring.usage.client_activity import gather_client_acti
 from redraft.features.monitoring.usage.key_sample import gather_key_counts, gather_key_sample
 from redraft.features.monitoring.usage.traffic_sample import gather_traffic
 from redraft.features.users.startup_gate import HOLD_NS, POLL_NS
+from redraft.http.problems import Problem
 from redraft.http.view import Ask, ClusterState, DeniedError, UnavailableError
 from redraft.ids import NodeId
 from redraft.node.admission.redirect import host_and_port
@@ -95,12 +96,12 @@ class NodeView:
         return self._node.settings.databases
 
     def in_database(self, number: int) -> NodeView:
-        """Return a view whose commands run in one of the `databases`. Raises DeniedError."""
+        """Return a view whose commands run in one of the `databases`. Raises Problem, DeniedError."""
         if number:
             select = b"SELECT", b"%d" % number
             self.require(select)
             if not self.is_enabled(select):
-                raise DeniedError("SELECT is renamed or disabled, so only database 0 can be used")
+                raise Problem(404, "SELECT is renamed or disabled, so only database 0 can be used")
         return NodeView(self._node, self._reactor, self._pool, self._activity, self._readiness, self._caller, number)
 
     def is_protected(self) -> bool:

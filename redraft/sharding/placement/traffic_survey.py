@@ -81,13 +81,13 @@ class TrafficSurvey:
         self._skipped = {}
         self._skipped_count = 0
         if not self._requests:
-            self._node.stats.requests.remove_sample_listener(self)
+            self._node.stats.requests.sample_listeners.pop(self, None)
             self._node.stats.requests.on_skipped = None
             self._recorder.script_keys = None
 
     def _report(self, sender: NodeId, limit: int) -> list[SampledRequest]:
         node = self._node
-        node.stats.requests.add_sample_listener(self, self._on_sample)
+        node.stats.requests.sample_listeners[self] = self._on_sample
         node.stats.requests.on_skipped = self._on_skipped
         if self._recorder.script_keys is None:
             self._recorder.script_keys = ScriptKeySample(node.run_id, node.clock)

@@ -80,10 +80,21 @@ def test_settings_of_the_data_are_those_of_the_members(fleet: GatewayFleet) -> N
 
 def test_a_setting_that_misses_a_member_is_reported(fleet: GatewayFleet) -> None:
     client = fleet.add_gateway().connect()
+    say(fleet, client, "ACL SETUSER operator on >word ~* +@all", "AUTH operator word")
     fleet.unlink(client.world, 3)
     reply = str(*say(fleet, client, "CONFIG SET maxmemory 7000000"))
-    assert reply == "ERR CONFIG SET took effect except at node 3: not reachable"
+    assert reply == "ERR the change is incomplete: node 3 is unreachable"
     assert [fleet[member].settings.maxmemory for member in (1, 2, 3)] == [7000000, 7000000, 0]
+
+    client.ask("CONFIG SET maxmemory 8000000")
+    client.world.tick()
+    fleet.unlink(client.world, 2)
+    fleet.pass_time(100)
+    assert str(*client.replies()) == "ERR the change is incomplete: node 2 has not confirmed it, node 3 is unreachable"
+
+    fleet.unlink(client.world, 1)
+    assert str(*say(fleet, client, "CONFIG SET maxmemory 1 maxclients 50")) == "CLUSTERDOWN no member answers"
+    assert client.world.settings.maxclients == 10000
 
 
 def test_hot_keys_are_measured_at_the_members(fleet: GatewayFleet) -> None:

@@ -87,6 +87,15 @@ def test_a_large_database_is_estimated_and_its_large_values_are_found(
     assert sample.largest[0].key == b"queue:big"
 
 
+def test_a_small_database_is_estimated_if_time_runs_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(key_sample, "MAX_DRAWING_NS", -1)
+    world = World()
+    world.connect()(*fill("session:", 2000, 10))
+    sample = sample_of(world)
+    assert sample.examined_keys < 100
+    assert totals(sample.prefixes, "keys")["session:*"] == pytest.approx(2000, rel=0.1)
+
+
 def test_the_number_of_prefixes_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(usage, "MAX_PREFIXES", 3)
     world = World()
@@ -111,7 +120,7 @@ def test_traffic_is_sampled_at_every_gateway_and_only_on_request(fleet: GatewayF
         assert traffic.hottest[0] == (pytest.approx(3), 0, b"hot:1")
     other.clock.ns += RUN_NS
     other.settle()
-    assert other.node.stats.requests.on_sample is None
+    assert not other.node.stats.requests.sample_listeners
 
 
 def test_clients_and_their_commands_are_seen_from_every_node(fleet: GatewayFleet) -> None:

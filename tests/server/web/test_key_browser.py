@@ -293,3 +293,18 @@ async def test_a_user_changes_only_what_its_rules_allow(site: HttpHarness, clien
     site.world.node.users.replace_all([default, parse_user(b"ann", b"on >word ~* +@read +set")])
     assert (await submit(site, "/browse/edit?key=k", fields, **login)).status == 303
     assert client("GET k") == b"new"
+
+
+async def test_no_byte_is_lost_between_a_binary_page_and_one_of_text(site: HttpHarness, client: Client) -> None:
+    client("SET", "k", b"\0" + b"a" * 32766 + "é".encode() + b"tail")
+    assert r"a\xc3\xa9" in (await visit(site, "/browse?key=k")).text.replace("é", r"\xc3\xa9")
+
+
+async def test_without_transactions_only_single_commands_are_offered(site: HttpHarness, client: Client) -> None:
+    client("RPUSH k a b")
+    site.world.node.table.rename([("multi", "")])
+    url = "/browse/edit?key=k&item=0"
+    assert await edit(site, url, value="new") == 303
+    assert "Delete" not in (await visit(site, url)).text
+    assert await edit(site, url, "delete") == 404
+    assert client("LRANGE k 0 -1") == [b"new", b"b"]

@@ -50,14 +50,15 @@ async def test_sizes_of_single_keys_and_traffic_need_their_rights(site: HttpHarn
 async def test_other_databases_need_select(site: HttpHarness) -> None:
     site.world.connect().pipeline("SET open:1 x", "SELECT 3", "SET payroll:1 x")
     default = parse_user(b"default", b"on nopass ~* +@all")
-    site.world.node.users.replace_all([default, parse_user(b"ann", b"on >word ~* +@all -select")])
-    text = Page(await site.ask("GET", "/usage", Authorization="Basic " + b64encode(b"ann:word").decode())).text
-    assert ("open:1" in text, "payroll" in text) == (True, False)
+    for rule, is_shown in ((b"", False), (b" +select|1", False), (b" +select|3", True)):
+        site.world.node.users.replace_all([default, parse_user(b"ann", b"on >word ~* +@all -select" + rule)])
+        text = Page(await site.ask("GET", "/usage", Authorization="Basic " + b64encode(b"ann:word").decode())).text
+        assert ("open:1" in text, "payroll" in text) == (True, is_shown)
 
     site.world.node.table.rename([("select", ""), ("hotkeys", "")])
     text = Page(await site.ask("GET", "/usage")).text
     assert ("needs the command HOTKEYS GET" in text, "payroll" in text) == (True, False)
-    assert (await site.ask("GET", "/browse?db=3&key=payroll:1")).status == 401
+    assert (await site.ask("GET", "/browse?db=3&key=payroll:1")).status == 404
     site.world.node.table.rename([("scan", "")])
     assert (await site.ask("GET", "/usage")).status == 404
 

@@ -412,7 +412,7 @@ def test_a_saturating_shard_is_split_only_if_that_relieves_its_leader(sender, re
         fleet.pass_time(RAFT_TICK_MS)
     fleet.pass_time(CHECK_TICKS * 6 * RAFT_TICK_MS)
     assert shards(fleet) == 1 + splits
-    assert (world.node.stats.requests.on_sample, fleet[1].node.stats.recorder.script_keys) == (None, None)
+    assert (world.node.stats.requests.sample_listeners, fleet[1].node.stats.recorder.script_keys) == ({}, None)
     assert world.node.stats.requests.on_skipped is None
     if splits and requests in (tagged_script, tagged_transaction):
         run_with_jobs(fleet, 15_000)

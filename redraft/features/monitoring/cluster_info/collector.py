@@ -50,7 +50,7 @@ class ClusterInfo:
         node.network.queries.serve(FIGURES, lambda sender, with_commands: node_figures(node, with_commands))
 
     @property
-    def is_used(self) -> bool:
+    def describes_cluster(self) -> bool:
         """Whether this node's reports describe the cluster: it is a gateway, and all members can answer it."""
         return self._node.is_gateway and self._node.config.metadata.level >= GATEWAY_ADMINISTRATION
 

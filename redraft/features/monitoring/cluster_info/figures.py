@@ -16,8 +16,8 @@ MEMORY_COUNTERS = (
     "page_reads", "page_writes",
 )  # fmt: skip
 """The fields of the `memory` section that count events."""
-REPORTING_DIVISOR = 10
-"""A member asks its gateways to pause for so long that reports take at most this fraction of its time."""
+PAUSE_FACTOR = 10
+"""The pause between a gateway's queries, as a multiple of a report's duration and of the number of gateways."""
 MAX_PAUSE_NS = 1_000_000_000
 
 
@@ -44,7 +44,7 @@ class Figures(msgspec.Struct, frozen=True):
     memory: Lines
     persistence: Lines
     pause_ns: int
-    """How long the sender should wait before it asks again."""
+    """How long the gateway should wait before it asks again."""
 
 
 FIGURES = QueryKind("cluster-info", bool, Figures)
@@ -82,5 +82,5 @@ def node_figures(node: Node, with_commands: bool) -> Figures:
         pause_ns=0,
     )
     took_ns = node.clock.monotonic_ns() - began_ns
-    pause_ns = min(MAX_PAUSE_NS, REPORTING_DIVISOR * took_ns * len(node.peers.gateways()))
+    pause_ns = min(MAX_PAUSE_NS, PAUSE_FACTOR * took_ns * len(node.peers.gateways()))
     return msgspec.structs.replace(figures, pause_ns=pause_ns)

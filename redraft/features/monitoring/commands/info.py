@@ -57,7 +57,7 @@ NON_DEFAULT_SECTIONS = ("commandstats", "latencystats", "gatewaystats")
 )  # fmt: skip
 def info(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
-    if node.features[ClusterInfo].is_used:
+    if node.features[ClusterInfo].describes_cluster:
         return _info_of_gateway(context, _wanted_sections(argv[1:], GATEWAY_SECTIONS))
     wanted = _wanted_sections(argv[1:], SECTIONS)
     combined = sorted(wanted & _COMBINED.keys())

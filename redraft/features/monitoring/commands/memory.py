@@ -72,7 +72,7 @@ def _diagnose(node: Node, request: None) -> tuple[int, str]:
 )  # fmt: skip
 def stats(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
-    if node.features[ClusterInfo].is_used:
+    if node.features[ClusterInfo].describes_cluster:
         return context.reply_after(node.features[ClusterInfo].refresh, partial(_format_cluster_usage, node))
     return context.gather(_usage, None, _format_usage)
 

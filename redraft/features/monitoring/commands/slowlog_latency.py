@@ -200,7 +200,7 @@ def latency_histogram(context: SessionContext, argv: list[bytes]) -> Any:
 
     node = context.node
     info = node.features[ClusterInfo]
-    if not info.is_used:
+    if not info.describes_cluster:
         return context.gather(_command_counts, argv[2:], reply)
     names = {named.name for named in public(_named_commands(node, argv[2:]))}
     return context.reply_after(

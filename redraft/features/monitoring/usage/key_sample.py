@@ -36,7 +36,7 @@ LARGE_VALUES = 1000
 """How many paged values a node examines in addition."""
 KEYS_PER_STEP = 16
 MAX_DRAWING_NS = 3_000_000_000
-"""A node that is slow, as with keys on a slow disk, draws only the minimum after this long."""
+"""A node that is slow, as with keys on a slow disk, reads no database whole after this long, and draws the minimum."""
 TIMEOUT_MS = 10_000
 
 KEY_SAMPLE = QueryKind("key-sample", NoneType, KeySample)
@@ -132,25 +132,43 @@ class _Run:
     ) -> Steps[None]:
         size = database.size
         self._sample.total_keys += size
-        if size <= WHOLE_FACTOR * quota:
-            certain = yield from _all_keys(database)
-            drawn = []
-        else:
-            certain = database.large_keys(large_quota)
-            drawn = yield from self._draw(database, quota)
-        self._sample.examined_keys += len({*certain, *drawn})
+        counted: set[bytes] = set()
+        if size <= WHOLE_FACTOR * quota and (yield from self._count_whole(shard_ctx, number, database, counted)):
+            self._sample.examined_keys += len(counted)
+            return
+        large = [key for key in database.large_keys(large_quota) if key not in counted]
+        counted.update(large)
+        drawn = yield from self._draw(database, quota)
+        self._sample.examined_keys += len(counted) + len({*drawn} - counted)
         # Each drawn key stands for an equal share of the database, except for those that are counted by themselves.
-        excluded = set(certain)
-        weighted = [(key, 1.0) for key in certain] + [(key, size / len(drawn)) for key in drawn if key not in excluded]
+        weighted = [(key, 1.0) for key in large] + [(key, size / len(drawn)) for key in drawn if key not in counted]
         for some in batched(weighted, KEYS_PER_STEP, strict=False):
             self._count(shard_ctx, number, database, some)
             yield
+
+    def _count_whole(
+        self, shard_ctx: ShardContext, number: int, database: Database, counted: set[bytes]
+    ) -> Steps[bool]:
+        """Count each key by itself, and add it to `counted`. Returns False if the time has run out first."""
+        position = 0
+        while True:
+            keys, position = database.keys_by_position(position, KEYS_PER_STEP)
+            self._count(shard_ctx, number, database, [(key, 1.0) for key in keys if key not in counted])
+            counted.update(keys)
+            if not position:
+                return True
+            if self._is_late():
+                return False
+            yield
+
+    def _is_late(self) -> bool:
+        return self._node.clock.monotonic_ns() > self._ends_ns
 
     def _draw(self, database: Database, quota: int) -> Steps[list[bytes]]:
         drawn: list[bytes] = []
         while len(drawn) < quota and database.size:
             drawn += database.independent_sample(self._random, KEYS_PER_STEP)
-            if len(drawn) >= MIN_SAMPLED_KEYS and self._node.clock.monotonic_ns() > self._ends_ns:
+            if len(drawn) >= MIN_SAMPLED_KEYS and self._is_late():
                 break
             yield
         return drawn
@@ -180,15 +198,4 @@ def _while_current(shard_ctx: ShardContext, number: int, database: Database, ste
             next(steps)
         except StopIteration:
             return
-        yield
-
-
-def _all_keys(database: Database) -> Steps[list[bytes]]:
-    found: dict[bytes, None] = {}
-    position = 0
-    while True:
-        keys, position = database.keys_by_position(position, 8 * KEYS_PER_STEP)
-        found |= dict.fromkeys(keys)
-        if not position:
-            return [*found]
         yield

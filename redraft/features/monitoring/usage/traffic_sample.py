@@ -65,13 +65,13 @@ class TrafficSampler:
         node = self._node
         if self._run is None:
             self._run = _Run(node)
-            node.stats.requests.add_sample_listener(self, self._run.on_sample)
+            node.stats.requests.sample_listeners[self] = self._run.on_sample
             node.registry.timers.at(node.clock.monotonic_ns() + RUN_NS, self._stop)
         return self._run.result()
 
     def _stop(self) -> None:
         self._run = None
-        self._node.stats.requests.remove_sample_listener(self)
+        self._node.stats.requests.sample_listeners.pop(self, None)
 
 
 class _Run:
