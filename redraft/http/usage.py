@@ -99,13 +99,25 @@ def prefix_rows[Row: (PrefixSize, PrefixTraffic)](
             rows.append(new_row(database, next(iter(group)), total))
             continue
         rows.append(new_row(database, top, total))
-        major = [prefix for prefix in group if prefix != top and group[prefix][0] >= MIN_CHILD_SHARE * total[0]]
-        for prefix in sorted(major, key=group.__getitem__, reverse=True)[:MAX_CHILDREN]:
-            rows.append(new_row(database, prefix, group[prefix], is_child=True))
+        children = _with_nested(group)
+        major = [prefix for prefix in group if prefix != top and children[prefix][0] >= MIN_CHILD_SHARE * total[0]]
+        for prefix in sorted(major, key=children.__getitem__, reverse=True)[:MAX_CHILDREN]:
+            rows.append(new_row(database, prefix, children[prefix], is_child=True))
     if rest := ranked[MAX_GROUPS:]:
         figures = _sum([totals[name] for name in rest])
         rows.append(PrefixRow(-1, f"{len(rest):,} more", None, False, figures[0] / grand_total, figures))
     return rows
+
+
+def _with_nested(figures: dict[str, list[float]]) -> dict[str, list[float]]:
+    """Add the figures of each prefix, such as `a:b:c:*`, to the shorter ones that cover it, such as `a:b:*`."""
+    totals = dict(figures)
+    for prefix, own in figures.items():
+        names = prefix.split(":")[:-1]
+        for length in range(1, len(names)):
+            if (covering := ":".join([*names[:length], "*"])) in totals:
+                totals[covering] = _sum([totals[covering], own])
+    return totals
 
 
 def _sum(rows: Iterable[list[float]]) -> list[float]:

@@ -75,3 +75,12 @@ def test_prefixes_are_grouped_by_their_first_name() -> None:
         ("cart:items:*", False, 0.1),
         ("user:*", False, 0.099),
     ]
+
+
+def test_a_prefix_includes_the_longer_ones_that_it_covers() -> None:
+    sizes = {"shop:order:*": 100, "shop:order:paid:*": 99, "shop:order:rare:*": 1, "shop:cart:*": 150}
+    reported = [PrefixSize(0, prefix, size_bytes=size) for prefix, size in sizes.items()]
+    rows = usage.prefix_rows(reported, lambda row: [row.size_bytes])
+    assert [(row.prefix, *row.figures) for row in rows] == [
+        ("shop:*", 350), ("shop:order:*", 200), ("shop:cart:*", 150), ("shop:order:paid:*", 99),
+    ]  # fmt: skip
