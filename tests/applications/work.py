@@ -10,9 +10,9 @@ from pathlib import Path
 
 USES_DEFAULTS = bool(os.environ.get("DEFAULT_SETTINGS"))
 """Whether the library keeps its default client settings, and the application tolerates no failure."""
-URL = os.environ["REDIS_URL"] + ("" if USES_DEFAULTS else "?retry_on_timeout=yes")
+URL = os.environ["REDIS_URL"] + ("" if USES_DEFAULTS else "?retry_on_timeout=yes&socket_timeout=60")
 """Makes redis-py retry after a broken connection, which most libraries would otherwise treat as a failed job or
-lock."""
+lock. These are the options of docs/job-queues.md."""
 UNDER_WAY = 30
 """The number of completed jobs after which the faults begin."""
 SCALE = int(os.environ["SCALE"])

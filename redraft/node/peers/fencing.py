@@ -143,6 +143,8 @@ class Fencing:
         peer = hello.sender
         self._members.check_not_outdated(peer)
         if self._members.is_unknown_peer(peer):
+            if is_gateway(peer):
+                raise CommandError(f"{REFUSED}this node accepts gateways once it has joined and caught up")
             raise CommandError(f"{REFUSED}node {peer} is not a known member")
         refusal = self._members.rejection_reason(peer, incarnation)
         if refusal:
