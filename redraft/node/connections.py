@@ -24,6 +24,7 @@ from redraft.node.peers.bootstrap import Bootstrap
 from redraft.node.peers.clock_offsets import ClockOffsets
 from redraft.node.peers.dialer import NodeDialer
 from redraft.node.peers.fencing import Fencing
+from redraft.node.peers.fsync_modes import FsyncModes
 from redraft.node.peers.inbound import InboundLinks
 from redraft.node.peers.index_builds import IndexBuilds
 from redraft.node.peers.members import Members
@@ -85,6 +86,7 @@ class NetworkComponents:
         self.clock_offsets = new_clock_offsets(node, self.members)
         self.slow_nodes = SlowNodes(node, jobs, self.queries, self.peer_sync)
         self.index_builds = IndexBuilds(self.queries, self.peer_sync)
+        self.fsync_modes = FsyncModes(node.id, node.settings, self.queries, self.peer_sync)
         self.proposals = MetadataProposals(
             node.config, peers, node.running, node.random, node.scheduler, lambda: leader_wait_ms(node.settings)
         )

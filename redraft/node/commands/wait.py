@@ -71,4 +71,10 @@ def waitaof(context: SessionContext, argv: list[bytes]) -> Any:
     others = parse.integer_in(argv[2], 0, INT64_MAX, errors.MUST_BE_POSITIVE)
     timeout_ms = _timeout_ms(context, argv[3])
     wanted = DurabilityTarget(_last_write(context), here, others, list, argv)
-    return _wait(context, wanted, timeout_ms, needs_barrier=context.node.settings.appendfsync != "always")
+    return _wait(context, wanted, timeout_ms, needs_barrier=_needs_barrier(context))
+
+
+def _needs_barrier(context: SessionContext) -> bool:
+    """Whether an acknowledgement by this node or by a member may not imply an fsync."""
+    node = context.node
+    return any(map(node.network.fsync_modes.defers_fsync, (node.id, *node.config.metadata.nodes)))

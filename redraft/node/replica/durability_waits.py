@@ -4,8 +4,8 @@ An acknowledged write is already on a majority of disks; these commands can wait
 after their fsync, so the leader compares their match indexes with the index of the client's last write. That may have
 gone to another shard, so a node must also have the shard's last migration.
 
-Without `appendfsync always`, an acknowledgement does not imply an fsync. WAITAOF then waits for a *barrier*: a later
-no-op entry, which every replica fsyncs together with the log before it.
+Without `appendfsync always`, a node's acknowledgement does not imply an fsync. If there is such a node, WAITAOF waits
+for a *barrier*: a later no-op entry, which every replica fsyncs together with the log before it.
 
 Invariant: a session has at most one wait, and is blocked while it lasts.
 """

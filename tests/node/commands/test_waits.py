@@ -148,6 +148,26 @@ def test_waitaof_makes_the_replicas_fsync_and_counts_only_those_that_have(mode: 
     assert (client.replies(), raft.last_index) == ([[1, 2]], barrier)
 
 
+@pytest.mark.parametrize("node", [1, 3])
+@pytest.mark.parametrize("is_relinked", [False, True])
+def test_waitaof_forces_an_fsync_if_any_node_has_deferred_one(node: int, is_relinked: bool) -> None:
+    fleet = Fleet()
+    fleet.elect()
+    client, operator, raft = fleet[1].connect(), fleet[node].connect(), fleet[1].node.shards[0].shard.raft
+    assert say(fleet, client, "SET k v") == [b"OK"]
+    written = raft.last_index
+    assert (say(fleet, client, "WAITAOF 1 2 0"), raft.last_index) == ([[1, 2]], written)
+    if is_relinked:
+        fleet.cut_between(1, 3)
+    assert say(fleet, operator, "CONFIG SET appendfsync no") == [b"OK"]
+    if is_relinked:
+        fleet.heal_between(1, 3)
+    assert say(fleet, client, "SET k w") == say(fleet, operator, "CONFIG SET appendfsync always") == [b"OK"]
+    fleet.pass_time(500)
+    written = raft.last_index
+    assert (say(fleet, client, "WAITAOF 1 2 0"), raft.last_index) == ([[1, 2]], written + 1)
+
+
 def test_a_barrier_waits_while_the_uncommitted_entries_are_exactly_at_their_limit() -> None:
     limit = 1 << 20
     fleet = Fleet(appendfsync="no", max_uncommitted_bytes=limit)
