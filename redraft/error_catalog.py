@@ -102,6 +102,10 @@ TAGS = {
         "Restore that shard's majority.",
         may_have_run=True,
     ),
+    "UNFIT_LEADER": Explanation(
+        "`REDRAFT BALANCE-LEADERS` has skipped a shard whose preferred leader cannot lead now. It balances the others.",
+        "Check `redraft status`. The shard moves by itself once that node has recovered.",
+    ),
     "STALE_SPLIT": Explanation("A migration began after the split was planned.", "Check `redraft shards`, then retry."),
     "VALUE_LOST": Explanation(
         "Corruption destroyed the only copy of a value.", "Overwrite or delete the key, or restore a backup."

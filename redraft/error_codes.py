@@ -82,6 +82,7 @@ ALREADY_SPLIT = ErrorCode(
     "shard {} is divided so already: to split it again, add AGAIN (redraft split --again)",
     "shard {} is divided so already",
 )
+UNFIT_LEADER = ErrorCode("UNFIT_LEADER", "shard {} keeps its leader, because its preferred one, node {node}, {reason}")
 STALE_SPLIT = ErrorCode(
     "STALE_SPLIT",
     "slots have begun to move meanwhile: look again, and say it again",

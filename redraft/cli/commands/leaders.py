@@ -9,6 +9,7 @@ from typing import NamedTuple
 from redraft.cli.common.client import CommandSender, RefusedError, pairs
 from redraft.cli.common.versions import read_shards, read_table
 from redraft.cluster.replica_placement import preferred_leaders
+from redraft.error_codes import UNFIT_LEADER
 from redraft.errors import EXIT_UNKNOWN_OUTCOME, UserError
 from redraft.ids import GroupId, NodeId
 
@@ -33,7 +34,11 @@ def transfer_leader(node: CommandSender, target: int) -> None:
 
 def balance_leaders(node: CommandSender) -> None:
     """Transfer every shard to its preferred leader. Raises UserError."""
-    node("REDRAFT", "BALANCE-LEADERS")
+    try:
+        node("REDRAFT", "BALANCE-LEADERS")
+    except RefusedError as error:
+        if not UNFIT_LEADER.matches(error):  # such a node may recover in time
+            raise
     fewest, deadline = None, 0.0
     while pending := _pending_transfers(node):
         if fewest is None or len(pending) < fewest:
@@ -44,7 +49,7 @@ def balance_leaders(node: CommandSender) -> None:
                 f"leadership did not move in time: {listed}; see redraft status", exit_code=EXIT_UNKNOWN_OUTCOME
             )
         time.sleep(POLL_SECONDS)
-        with suppress(RefusedError):  # a shard is between leaders
+        with suppress(RefusedError):  # a shard is between leaders, or its preferred one is unfit
             node("REDRAFT", "BALANCE-LEADERS")  # a leader skips the transfer while the target lags
 
 

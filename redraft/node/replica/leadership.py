@@ -68,6 +68,9 @@ AGAIN_NS = 5_000_000_000
 """The initial backoff between leadership transfers. It doubles each time, because a failed attempt disrupts writes."""
 MAX_AGAIN_NS = 32 * AGAIN_NS
 
+DRAWBACKS = ("is unreachable", "is slow or lacks disk space", "has a skewed clock", "is building a search index")
+"""What can keep a node from being chosen as a leader, the worst first."""
+
 
 class Leadership:
     """A node's view of one shard's leadership. Maintains `is_ready_leader` and `holds_lease`."""
@@ -289,7 +292,7 @@ class Leadership:
         return sorted(sorted(candidates, reverse=True), key=lambda each: self.drawbacks(each[1]))
 
     def drawbacks(self, peer: NodeId) -> tuple[bool, ...]:
-        """The reasons to prefer another leader to a peer, the worst first."""
+        """Whether each of `DRAWBACKS` is a reason to prefer another leader to a peer."""
         network = self._node.network
         return (
             not network.members.is_reachable(peer),

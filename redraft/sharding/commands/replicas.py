@@ -11,7 +11,7 @@ from redraft.cluster.plan import plan
 from redraft.commands import parse
 from redraft.commands.table import command
 from redraft.errors import CommandError
-from redraft.ids import GroupId, NodeId, Term
+from redraft.ids import GroupId, NodeId
 from redraft.levels import REPLICAS
 from redraft.node.node import SessionContext
 from redraft.resp.reply import OK, Map
@@ -82,6 +82,5 @@ def rebalance(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("request_policy:all_shards", "response_policy:all_succeeded"), traits="for_leader while_unconfirmed",
 )  # fmt: skip
 def balance_leaders(context: SessionContext, argv: list[bytes]) -> Any:
-    context.shard_ctx.leadership.pinned_term = Term(0)
-    context.node.features[Placement].leader_balancer.transfer_leadership(context.shard_ctx)
+    context.node.features[Placement].leader_balancer.balance_on_request(context.shard_ctx)
     return OK

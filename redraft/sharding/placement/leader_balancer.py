@@ -22,10 +22,14 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from itertools import compress
 
 from redraft.cluster.replica_placement import preferred_leaders
+from redraft.error_codes import UNFIT_LEADER
+from redraft.errors import CommandError
 from redraft.ids import NO_NODE, GroupId, NodeId, Term
 from redraft.node.connections import NodeConnections
+from redraft.node.replica.leadership import DRAWBACKS
 from redraft.node.shard_context import ShardContext
 from redraft.raft.errors import RaftError
 from redraft.sharding.placement.leader_transfer import HAND_OVER
@@ -86,13 +90,24 @@ class LeaderBalancer:
                 self._since_ns.pop(group, None)
             elif now_ns - self._since_ns.setdefault(group, now_ns) >= MIN_TENURE_NS and group not in moving:
                 self._since_ns[group] = now_ns
-                self.transfer_leadership(shard_ctx)
+                self._transfer_leadership(shard_ctx)
             if raft.leader is None or (
                 group in self._since_ns and self.preferred_leaders().get(group, raft.id) == raft.id
             ):
                 del self._unsettled[shard_ctx]
 
-    def transfer_leadership(self, shard_ctx: ShardContext) -> None:
+    def balance_on_request(self, shard_ctx: ShardContext) -> None:
+        """Unpin a shard and transfer it to its preferred leader. Raises CommandError if that node is unfit to lead."""
+        shard_ctx.leadership.pinned_term = Term(0)
+        self._unsettled.setdefault(shard_ctx)
+        group = shard_ctx.shard.group
+        preferred = self.preferred_leaders().get(group, self._node.id)
+        reason = next(compress(DRAWBACKS, shard_ctx.leadership.drawbacks(preferred)), "")
+        if reason and preferred != self._node.id:
+            raise CommandError(f"ERR {UNFIT_LEADER.message(group, node=preferred, reason=reason)}")
+        self._transfer_leadership(shard_ctx)
+
+    def _transfer_leadership(self, shard_ctx: ShardContext) -> None:
         """Transfer a shard to its preferred leader, if that node has caught up and is fit to lead."""
         raft = shard_ctx.shard.raft
         preferred = self.preferred_leaders().get(shard_ctx.shard.group, raft.id)

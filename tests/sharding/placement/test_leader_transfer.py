@@ -51,6 +51,17 @@ def test_the_balancer_leaves_a_chosen_leader_until_asked(fleet: Fleet, monkeypat
     assert reasons(fleet, 4) == {f"node {chosen} transferred leadership"}
 
 
+def test_balancing_names_a_preferred_leader_that_it_skips_and_moves_the_other_shards(fleet: Fleet) -> None:
+    assert [ask(fleet, 1, f"REDRAFT TRANSFER-SHARD {move}") for move in ("4 2", "1 2")] == [b"OK", b"OK"]
+    fleet.kill(4)
+    fleet.pass_time(200)
+    assert str(ask(fleet, 1, "REDRAFT BALANCE-LEADERS")) == (
+        "ERR shard 4 keeps its leader, because its preferred one, node 4, is unreachable [UNFIT_LEADER 4]"
+    )
+    fleet.pass_time(200)
+    assert [each.leader for each in view_at(fleet, 1).shards] == [1, 2, 3, 2]
+
+
 def test_a_transfer_needs_only_its_own_shard(fleet: Fleet) -> None:
     fleet.kill(1)
     fleet.kill(2)
