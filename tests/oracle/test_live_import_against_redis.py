@@ -233,6 +233,23 @@ def test_a_killed_import_resumes(
     target.stop()
 
 
+def test_a_resumed_import_keeps_the_targets_own_indexes(
+    source: RedisServer, tmp_path: Path, ended: Callable[..., list[str]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    target = Server(tmp_path / "target").wait_ready()
+    at_target = TypedConnection(target.port)
+    at_target("FT.CREATE", "own, first", "SCHEMA", "name", "TAG")
+    words = ended(target)
+    at_target("FT.CREATE", "imported", "SCHEMA", "name", "TAG")
+    for name in ("own, first", "imported"):
+        TypedConnection(source.port)("DEBUG", "REPLICATE", "FT.DROPINDEX", name)
+    monkeypatch.setattr("redraft.cli.importing.resume_offset.SILENT_SECONDS", 0.0)
+    status, output = redraft(*words)
+    assert (status, "the target keeps its own" in output) == (0, True), output
+    assert [*target.client().execute_command("FT._LIST")] == [b"own, first"]
+    target.stop()
+
+
 def test_an_import_cannot_resume_after_missing_changes(
     source: RedisServer, tmp_path: Path, ended: Callable[..., list[str]], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -127,10 +127,11 @@ class LiveImport:
         protected = occupied = occupied_databases(self._connector)
         if done and existing == REFUSE:  # the import's own databases were empty when it began; 0 has its markers
             protected = occupied - self._databases() - {0}
+        kept_names = start.kept_names if done else frozenset(names_in_use(self._connector))
         applier = ChangeApplier(
             self._connector, shards, self._selection, self._notify, name, [position.offset for position in done],
             deadlines=deadlines, protected=protected, watch=self._watch, features=self._features,
-            kept_names=() if done else names_in_use(self._connector),
+            kept_names=kept_names,
         )  # fmt: skip
         self._link.start()
         try:
@@ -151,8 +152,9 @@ class LiveImport:
                         load_shards, applier, existing, deadlines, cuts_over=pause is not None
                     )
                     start = StreamPosition(
-                        self._link.id, self._link.began_at, 0, result["refused"], self._hashes_losing_ttls(snapshot)
-                    )
+                        self._link.id, self._link.began_at, 0, result["refused"], self._hashes_losing_ttls(snapshot),
+                        kept_names=kept_names,
+                    )  # fmt: skip
                     applier.databases |= {*snapshot.keys}
                 replay = Replay(self._link, applier, shards, start, self._line)
                 result |= self._replicate(_Replication(shards, applier, replay, deadlines, evictions, snapshot), pause)

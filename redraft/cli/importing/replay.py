@@ -32,6 +32,7 @@ class Replay:
         self._line = line
         self._earlier_failures = start.failures
         self._timed_hashes = start.timed_hashes
+        self._kept_names = start.kept_names
         self._changes = ChangeBuilder(start.database)
         self._stream = CommandStream(link.changes.read, start.offset)
         self._commands = self._stream.commands()
@@ -85,8 +86,9 @@ class Replay:
 
     def _position(self) -> bytes:
         position = StreamPosition(
-            self._link.id, self._stream.offset, self._changes.database, self.failures, self._timed_hashes
-        )
+            self._link.id, self._stream.offset, self._changes.database, self.failures, self._timed_hashes,
+            kept_names=self._kept_names,
+        )  # fmt: skip
         return position.encode(self._shards)
 
     def _wait_for_more(self) -> None:

@@ -11,6 +11,7 @@ the marker is `UNCONFIRMED` until it arrives, and `find` refuses to resume.
 from __future__ import annotations
 
 import time
+from binascii import hexlify, unhexlify
 from typing import NamedTuple
 
 from redraft.cli.common.client import Connector
@@ -47,11 +48,16 @@ class StreamPosition(NamedTuple):
     suspects: int = 0
     earliest_field_ms: int = FAR_MS
     """No hash field expires at the target before this time."""
+    kept_names: frozenset[bytes] = frozenset()
+    """The indexes and aliases that the target had before the import."""
 
     def encode(self, shards: Shards) -> bytes:
         """Encode the position as the value of a marker key."""
         encoded = b"%b %d %d %d" % (self.id, self.offset, self.database, shards.layout)
-        return b"%b failures=%d timed-hashes=%d" % (encoded, self.failures, self.timed_hashes)
+        encoded += b" failures=%d timed-hashes=%d" % (self.failures, self.timed_hashes)
+        if self.kept_names:
+            encoded += b" kept=" + b",".join(map(hexlify, sorted(self.kept_names)))
+        return encoded
 
 
 def expiry_fields(earliest_ms: int, suspects: int, earliest_field_ms: int) -> bytes:
@@ -94,7 +100,9 @@ def find(shards: Shards, name: bytes) -> list[StreamPosition]:
         fields = dict(word.partition(b"=")[::2] for word in words[4:])
         numbers = (int(fields.get(name, 0)) for name in (b"failures", b"timed-hashes", b"earliest", b"suspects"))
         position = StreamPosition(words[0], int(words[1]), int(words[2]), *numbers)
-        places.append(position._replace(earliest_field_ms=int(fields.get(b"earliest-field", FAR_MS))))
+        earliest_field_ms = int(fields.get(b"earliest-field", FAR_MS))
+        kept_names = map(unhexlify, fields[b"kept"].split(b",") if b"kept" in fields else ())
+        places.append(position._replace(earliest_field_ms=earliest_field_ms, kept_names=frozenset(kept_names)))
     return places
 
 
