@@ -192,6 +192,17 @@ def test_returned_fields_add_up(call):
     assert call("FT.SEARCH shop hat RETURN 1 name RETURN 1 price")[2] == [b"name", b"Red hat", b"price", b"25.5"]
 
 
+@pytest.mark.parametrize(
+    ("stored", "returned"),
+    [("7.0", "7"), ("-0.50", "-0.5"), ("1e3", "1000"), ("+INF", "inf"), ("9007199254740993", "9007199254740993"),
+     ("0.1234567890123", "0.1234567890123"), ("1e-" + "9" * 30, "1e-" + "9" * 30)],
+)  # fmt: skip
+def test_return_normalizes_a_number_unless_that_changes_its_value(client, stored, returned):
+    client.pipeline(CATALOG[0], f"HSET item:1 price {stored} name {stored}")
+    assert client("FT.SEARCH shop * RETURN 2 price name")[2] == [b"price", returned.encode(), b"name", stored.encode()]
+    assert client("FT.SEARCH shop *")[2][1] == stored.encode()
+
+
 def test_the_sign_of_zero_does_not_depend_on_earlier_values(client):
     search = "FT.SEARCH shop * SORTBY price WITHSORTKEYS NOCONTENT"
     client.pipeline(CATALOG[0], "HSET item:1 price 0", search, "HSET item:1 price -0", "HSET item:2 price -0")

@@ -11,7 +11,7 @@ from redraft.features.search.engine.index.layouts import IRREGULAR, LOWERED, VAL
 from redraft.features.search.engine.index.segments import Table
 from redraft.features.search.engine.index.snapshot import Snapshot
 from redraft.features.search.engine.messages import Load, Row
-from redraft.features.search.engine.numbers import maybe_number
+from redraft.features.search.engine.numbers import maybe_number, normalized_number
 from redraft.features.search.engine.schema import NUMERIC, TAG, TEXT, Field
 from redraft.features.search.engine.work import Computation, Work
 from redraft.resp.budget import TOO_LARGE
@@ -23,6 +23,10 @@ class Loader:
     def __init__(self, snapshot: Snapshot, load: Load, *, is_legacy: bool = False) -> None:
         self._snapshot, self._load, self._schema = snapshot, load, snapshot.index.schema
         self._fields = {each.name: each for each in self._schema.fields}
+        self._returned_numbers = {
+            field.name for field in self._schema.fields if field.kind == NUMERIC and not load.as_numbers
+        }
+        """The fields whose text a search normalizes if RETURN names them."""
         self.columns: dict[bytes, Name] = {}
         """By name in the result. Only aggregations use columns."""
         for identifier, name in (
@@ -83,6 +87,8 @@ class Loader:
                 continue
             if (value := source.get(path := self._identifier(identifier), as_array=load.as_arrays)) is ABSENT:
                 continue
+            if identifier in self._returned_numbers and isinstance(value, bytes):
+                value = normalized_number(value)
             fields[name] = value
             if self._schema.is_json:
                 if name in load.operands and self._may_differ_from_operand(value, self._fields.get(identifier)):
