@@ -62,7 +62,7 @@ class LocalReplica(ShardState):
         self.prepared_keys = PreparedKeys(shard, self.watches, self.locks)
         shard.raft.apply_gate = ApplyPrefetch(node, self, node.memory.prefetcher).admit
         prefetch = SessionPrefetch(shard, node.table, node.registry, node.memory.prefetcher)
-        gate = LockGate(shard, node.table, self.locks, node.registry, self.proxies)
+        gate = LockGate(shard, node.table, self.locks, node.registry, self.proxies, node.clock)
         self.check = ExecutionCheck(self, node.table, node.slot_map)
         self.access = ShardAccess(
             shard, self.check, self.active_expiry, self.watches, self.prepared_keys, prefetch, self.locks, gate

@@ -639,6 +639,29 @@ def test_an_old_wake_up_makes_no_restoring_move_lock_a_destination(during_try):
     assert [each.replies() for each in clients] == [[b"1"], [b"2"], [b"3"]]
 
 
+def test_a_full_destination_refuses_a_new_move_wherever_it_is_in_its_group():
+    fleet = sharded_fleet("remote")
+    say(fleet, fleet[3].connect(), f"SET {{{C}}}filler 1", "CONFIG SET maxmemory 1")
+    clients = block_together(fleet, [f"BRPOPLPUSH {A} {each} 0" for each in (B, D, C, B2)])
+    run(fleet, f"LPUSH {A} 1 2 3 4")
+    replies = [each.replies()[0] for each in clients]
+    assert str(replies.pop(2)).startswith("OOM")
+    assert (sorted(replies), run(fleet, f"LLEN {A}", f"LLEN {C}")) == ([b"1", b"2", b"3"], [1, 0])
+
+
+@pytest.mark.parametrize("node", [1, 2])
+@pytest.mark.parametrize("line", [f"BLPOP {A} 0.5", f"XREAD BLOCK 500 STREAMS {A} $"])
+def test_a_wait_for_locks_counts_toward_the_timeout_of_a_command_in_one_shard(node, line):
+    fleet = sharded_fleet("remote")
+    run(fleet, f"SET {A} 1")
+    with prepared(fleet, "MULTI", f"DEL {A}", f"SET {D} 1", "EXEC"):
+        client = block(fleet, line, node)
+        fleet.pass_time(200)
+    assert client.replies() == []  # after 400 ms
+    fleet.pass_time(150)
+    assert client.replies() == [None]
+
+
 def test_an_unavailable_destination_fails_only_its_own_move():
     fleet = sharded_fleet("remote")
     failing, *others = block_together(fleet, [f"BRPOPLPUSH {A} {each} 0" for each in (C, B, D, B2)])

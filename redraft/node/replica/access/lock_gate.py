@@ -11,12 +11,15 @@ from collections.abc import Container, Hashable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import chain
+from typing import NamedTuple
 
 from redraft.commands import parse
+from redraft.commands.blocking_pops import with_remaining_timeout
 from redraft.commands.command import Command, Kind, Role
 from redraft.commands.lock_keys import Call, keys_of, keys_of_run, observed_keys, pushed_keys
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SCANS, SELECTS, WATCHES
+from redraft.common.clock import Clock
 from redraft.errors import CommandError
 from redraft.keyspace.key_set import REQUESTS, KeySet
 from redraft.node.replica.access.proxy_sessions import ProxySessions
@@ -41,6 +44,13 @@ class Refusal(enum.Enum):
     """The commands belong to several clients, which must not wait together."""
 
 
+class _Wait(NamedTuple):
+    """A session's wait for its turn."""
+
+    blocked: Blocked
+    began_ns: int
+
+
 def _watched(session: Session) -> KeySet:
     """What EXEC needs for its watches. Even one that only reads must not be queued behind a lock on the whole shard."""
     return KeySet({*session.watch.records}, {(REQUESTS, b"")}) if session.watch.records else KeySet()
@@ -50,8 +60,15 @@ class LockGate:
     """Checks the client commands of one shard while its lock table is active."""
 
     def __init__(
-        self, shard: Shard, table: CommandTable, locks: LockTable, registry: SessionRegistry, proxies: ProxySessions
+        self,
+        shard: Shard,
+        table: CommandTable,
+        locks: LockTable,
+        registry: SessionRegistry,
+        proxies: ProxySessions,
+        clock: Clock,
     ) -> None:
+        self._clock = clock
         self._shard = shard
         self._table = table
         self._locks = locks
@@ -59,7 +76,7 @@ class LockGate:
         self._proxies = proxies
         self._turns: dict[Session, tuple[Turn, list[bytes]]] = {}
         """The sessions that wait or have just waited, each with its first command."""
-        self._members: dict[Turn, dict[Session, Blocked]] = {}
+        self._members: dict[Turn, dict[Session, _Wait]] = {}
         self._shareable: dict[Hashable, Turn] = {}
         """The turns that are not ready, by their keys."""
         self.awaiting_permit: Container[int] = ()
@@ -226,7 +243,7 @@ class LockGate:
         blocked = Blocked(WaitKind.LOCK, on_cancel=partial(self._forget, session))
         self._turns[session] = turn, first
         members = self._members.setdefault(turn, {})
-        members[session] = blocked
+        members[session] = _Wait(blocked, self._clock.monotonic_ns())
         self._registry.block(session, blocked)
         if len(members) == 1:
             turn.on_ready = partial(self._resume, turn)
@@ -241,13 +258,22 @@ class LockGate:
 
     def _resume(self, turn: Turn) -> None:
         self._stop_sharing(turn)
-        for session, blocked in [*self._members.get(turn, {}).items()]:
-            if session.blocked is blocked:
+        for session, wait in [*self._members.get(turn, {}).items()]:
+            if session.blocked is wait.blocked:
+                self._shorten_timeout(session, wait)
                 self._registry.unblock(session, NO_REPLY)
             else:
                 self._forget(session)
         self._resumed[turn] = None
         self._follow_resumed()
+
+    def _shorten_timeout(self, session: Session, wait: _Wait) -> None:
+        """Count a blocking command's wait for locks toward its own timeout."""
+        argv = self._turns[session][1]
+        command = command_of(self._table, argv)
+        if command is not None and "blocking" in command.flags:
+            waited_ms = (self._clock.monotonic_ns() - wait.began_ns) // 1_000_000
+            argv[:] = with_remaining_timeout(argv, waited_ms)  # the session's backlog has the same list
 
     def _forget_rerouted(self) -> None:
         """Input that arrived during a wait may send a session's commands to the coordinator or a shared batch instead.

@@ -59,13 +59,15 @@ class TryOperation(Operation):
         group: WaitGroup,
         ahead: WaitGroup | None,
         node: NodeId,
+        slot_map: SlotMap,
         on_end: Callable[[TryOperation], None],
         *,
         only_restores: bool,
     ) -> None:
         """A new group joins the one `ahead` if no other waiter stands between them. A try that `only_restores`
         placeholders locks a destination only for an expected element, so that the tries of a crowd need only the
-        source's shard and share a batch."""
+        source's shard and share a batch. A first try locks one in each shard, so that any of them can refuse a new
+        move."""
         super().__init__(session)
         self.is_speculative = True
         self.declares_no_writes = not changes_data(group.command)
@@ -79,7 +81,11 @@ class TryOperation(Operation):
         self._on_end = on_end
         self._expected = min(group.supply, MAX_WAITS)
         group.supply = 0
-        moves = islice(group.waits, self._expected or int(not only_restores)) if group.call.has_destination else ()
+        moves: list[Wait] = []
+        if group.call.has_destination:
+            moves += islice(group.waits, self._expected or int(not only_restores))
+            if not group.began_ms:
+                moves += _first_move_to_each_shard(group, slot_map)
         self._destinations = {wait: wait.call.destination for wait in moves}
         """The destinations that the try locks, by move. They are fixed here, since `plan` may be called again while the
         locks are held."""
@@ -339,6 +345,13 @@ class TryOperation(Operation):
             self._reset()
             self.error = CommandError(text)
         self._on_end(self)
+
+
+def _first_move_to_each_shard(group: WaitGroup, slot_map: SlotMap) -> list[Wait]:
+    first: dict[int, Wait] = {}
+    for wait in group.waits:
+        first.setdefault(slot_map.owners[key_slot(wait.call.destination)], wait)
+    return [*first.values()]
 
 
 def _call(calls: ShardCalls, shard: int, subcommand: bytes, group: WaitGroup, arguments: list[bytes]) -> Reply:

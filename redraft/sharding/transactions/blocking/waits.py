@@ -191,8 +191,9 @@ class CrossShardWaits:
             ahead = None if group.began_ms else self._latest.get(group.signature)
             only_restores = group.began_ms > 0 and not is_urgent
             operation = TryOperation(
-                self._session, group, ahead, self._node.id, self._on_tried, only_restores=only_restores
-            )
+                self._session, group, ahead, self._node.id, self._node.slot_map, self._on_tried,
+                only_restores=only_restores,
+            )  # fmt: skip
             group.operation = operation
             operation.only_first_key = only_first_key
             if not is_urgent:
