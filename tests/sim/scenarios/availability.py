@@ -187,13 +187,16 @@ def whole_shard_first(driver: Driver) -> None:
 
 def whole_shard_preempts(driver: Driver) -> None:
     """DBSIZE, and the writes behind it, do not wait for a transaction that still lacks a lock in another shard.
-    The transaction gives way only once."""
+    The transaction gives way again only after a while."""
     first, second, other = driver.keys(1, 2, 1)
     driver.run(50)  # no earlier decision may be on the link
     holder = driver.send(COORDINATOR, *transaction(first, second))
     with driver.holding(("Lock", COORDINATOR, 2)):
         for request in driver.send(3, ("DBSIZE",)), driver.send(1, ("INCR", other)):
             request.result(PROMPT_NS)
+        driver.run(20)  # the transaction has its first lock again
+        for request in driver.send(3, ("DBSIZE",)), driver.send(1, ("INCR", other)):
+            request.result(driver.cluster.settings["election_timeout"] * MS * 4 // 5)
     expect(holder.result(), [1, 1], "a preempted update is lost")
 
     driver.cluster.network.slow = {(2, COORDINATOR): 10 * MS}

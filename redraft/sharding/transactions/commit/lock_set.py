@@ -10,7 +10,8 @@ An attempt that locks every shard would thus get busy shards one by one. With *p
 in its way give up theirs. A pool that is next in line keeps its locks too. These exceptions end after a time, so
 progress depends only on the invariant.
 
-An attempt on single keys that still lacks a lock also gives way to any request for a whole shard, once in each shard.
+An attempt on single keys that still lacks a lock also gives way to any request for a whole shard. It does so
+again in that shard only after it has held the lock for half an election timeout, which suffices to get a free lock.
 
 The leader's side is `participant/branches.py`. Shards are identified by their indexes, and a tick is a heartbeat
 interval.
@@ -60,6 +61,10 @@ class Claim(msgspec.Struct):
     """Whether the leader has reported that another request waits for this lock."""
     is_preempted: bool = False
     """Whether the lock is to be given up for a request for the whole shard, unless the attempt has all its locks."""
+    delays_whole_shard: bool = False
+    """Whether a request without priority for the whole shard has waited for this lock."""
+    held_ticks: int = 0
+    """The ticks since the lock was granted."""
     silent_ticks: int = 0
     """The ticks since the leader's last message about this request."""
     waiting: Waiting | None = None
@@ -309,9 +314,9 @@ class LockSet:
             claim.is_contended = True
             if message.preempts:
                 self._on_preempted(claim)
-            elif message.for_whole_shard and not self.keys.is_whole and shard not in self._given_up:
-                self._given_up.add(shard)
-                claim.is_preempted = True
+            elif message.for_whole_shard and not self.keys.is_whole:
+                claim.delays_whole_shard = True
+                self._give_way_if_due(shard, claim)
         elif isinstance(message, Waiting):
             claim.waiting = message
             self._has_met_reservation |= message.is_reserved
@@ -320,6 +325,12 @@ class LockSet:
                 self._request_rest()
         elif isinstance(message, Granted | Revoked):
             self.lose([shard])
+
+    def _give_way_if_due(self, shard: int, claim: Claim) -> None:
+        """Mark a lock that delays a request for the whole shard as preempted, unless it has only just been regained."""
+        if shard not in self._given_up or self._messenger.is_late(2 * claim.held_ticks):
+            self._given_up.add(shard)
+            claim.is_preempted = True
 
     def _on_preempted(self, claim: Claim) -> None:
         """Handle the notice that a request with priority waits for one of the locks."""
@@ -360,6 +371,9 @@ class LockSet:
         """Renew all requests, and give up on leaders that are silent, or too busy to grant a lock."""
         for shard, claim in list(self.claims.items()):
             claim.silent_ticks += 1
+            claim.held_ticks += shard in self.grants
+            if claim.delays_whole_shard:
+                self._give_way_if_due(shard, claim)
             claim.blocked_ticks = claim.blocked_ticks + 1 if self._is_blocked(claim) else 0
             is_leader = self._availability.leader_of(shard) == claim.leader
             is_obsolete = shard not in self.grants and not is_leader
