@@ -399,14 +399,14 @@ class Database:
     def first_keys_between(self, first: int, end: int, limit: int) -> list[bytes]:
         """The first `limit` keys in a range of scan positions, ordered by position and name, for deleting them."""
         found: list[tuple[int, bytes]] = []
-        for positions, keys in self._batches_to_delete(first, end):
+        for positions, keys in self._batches_to_delete(first, end, limit):
             count = bisect_right(positions, positions[min(len(positions), limit - len(found)) - 1])
             found += zip(positions[:count], keys[:count], strict=True)
             if len(found) >= limit:
                 break
         return [key for _, key in sorted(found)[:limit]]
 
-    def _batches_to_delete(self, first: int, end: int) -> Iterator[tuple[list[int], list[bytes]]]:
+    def _batches_to_delete(self, first: int, end: int, limit: int) -> Iterator[tuple[list[int], list[bytes]]]:
         return self.keys_between(first, end)
 
     def count_slots(self, keys: int) -> bool:

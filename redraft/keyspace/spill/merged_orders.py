@@ -38,8 +38,7 @@ type Reader = Callable[[bytes, int], Page]
 """Returns a page of about so many entries, from an entry on."""
 
 
-def _page_sizes() -> Iterator[int]:
-    count = FIRST_PAGE
+def _page_sizes(count: int = FIRST_PAGE) -> Iterator[int]:
     while True:
         yield count
         count = min(LAST_PAGE, count * PAGE_GROWTH)
@@ -50,9 +49,9 @@ def _page_of(entries: Iterable[bytes], count: int) -> Page:
     return Page(some, some[-1] + b"\0" if len(some) == count else None)
 
 
-def _merge(readers: Iterable[Reader], start: bytes) -> Iterator[list[bytes]]:
+def _merge(readers: Iterable[Reader], start: bytes, first_page: int = FIRST_PAGE) -> Iterator[list[bytes]]:
     """Yield the entries of all readers in ascending batches, which may be empty."""
-    for count in _page_sizes():
+    for count in _page_sizes(first_page):
         pages = [read(start, count) for read in readers]
         entries = sorted([entry for page in pages for entry in page.entries])
         ends = [page.following for page in pages if page.following is not None]
@@ -107,15 +106,17 @@ class MergedOrders:
 
     # By scan position.
 
-    def by_position(
-        self, first: int, end: int, *, is_deleting: bool = False
-    ) -> Iterator[tuple[list[int], list[bytes]]]:
-        """Like `Database.keys_between`. With `is_deleting`, remember where the first slot's spilled keys begin."""
+    def by_position(self, first: int, end: int, *, deleted_keys: int = 0) -> Iterator[tuple[list[int], list[bytes]]]:
+        """Like `Database.keys_between`. A caller that will delete the first keys passes their number. They are then
+        read as one page, and the place where the first slot's spilled keys begin is remembered."""
+        if (slot := self._maybe_first_slot(first, end)) is None:
+            return
+        first = max(first, slot << CRC_BITS)  # a migration's cleanup would otherwise revisit all emptied buckets
         page_end = end
 
         def on_disk(start: bytes, count: int) -> Page:
             nonlocal page_end
-            page = self._spilled_positions(start, end, count, is_deleting=is_deleting)
+            page = self._spilled_positions(start, end, count, is_deleting=deleted_keys > 0)
             page_end = min(end, int.from_bytes(page.following[:POSITION_BYTES]) + 1) if page.following else end
             return page
 
@@ -130,7 +131,7 @@ class MergedOrders:
             return Page(entries, None)
 
         held: list[bytes] = []
-        for batch in _merge((on_disk, in_memory), position_entry(first)):
+        for batch in _merge((on_disk, in_memory), position_entry(first), min(LAST_PAGE, FIRST_PAGE + deleted_keys)):
             entries = held + batch
             cut = bisect_left(entries, entries[-1][:POSITION_BYTES]) if entries else 0
             held = entries[cut:]  # the next batch may have more keys at this position
@@ -187,11 +188,15 @@ class MergedOrders:
         known = self._maybe_slot_start(position, POSITIONS)
         return known and max(known, position_entry(position))
 
-    def _maybe_slot_start(self, first: int, end: int) -> bytes | None:
-        """A lower bound of the spilled keys' entries in the first slot of a range that has keys, if any has."""
+    def _maybe_first_slot(self, first: int, end: int) -> int | None:
+        """The first slot that has keys and overlaps a range of positions."""
         slots = range(first >> CRC_BITS, min(SLOT_COUNT, (end >> CRC_BITS) + 1))
         slot = next(filter(self._database.count_by_slot().__contains__, slots), None)
-        if slot is None or slot << CRC_BITS >= end:
+        return None if slot is None or slot << CRC_BITS >= end else slot
+
+    def _maybe_slot_start(self, first: int, end: int) -> bytes | None:
+        """A lower bound of the spilled keys' entries in the first slot of a range that has keys, if any has."""
+        if (slot := self._maybe_first_slot(first, end)) is None:
             return None
         known = position_entry(slot << CRC_BITS)
         return max(known, self._emptied) if known[:2] == self._emptied[:2] else known

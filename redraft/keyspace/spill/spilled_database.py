@@ -226,8 +226,8 @@ class SpilledDatabase(Database):
             return Database.count_in_slot(self, slot, now_ms)
         return self.count_by_slot().get(slot, 0)
 
-    def _batches_to_delete(self, first: int, end: int) -> Iterator[tuple[list[int], list[bytes]]]:
-        return self.spill.orders.by_position(first, end, is_deleting=True)
+    def _batches_to_delete(self, first: int, end: int, limit: int) -> Iterator[tuple[list[int], list[bytes]]]:
+        return self.spill.orders.by_position(first, end, deleted_keys=limit)
 
     def random_key(self, random: Random) -> bytes | None:
         """The result depends only on `random` and the data, and not on which keys are in memory."""
