@@ -98,11 +98,18 @@ def find(shards: Shards, name: bytes) -> list[StreamPosition]:
                 exit_code=EXIT_REFUSED,
             )
         fields = dict(word.partition(b"=")[::2] for word in words[4:])
-        numbers = (int(fields.get(name, 0)) for name in (b"failures", b"timed-hashes", b"earliest", b"suspects"))
-        position = StreamPosition(words[0], int(words[1]), int(words[2]), *numbers)
-        earliest_field_ms = int(fields.get(b"earliest-field", FAR_MS))
-        kept_names = map(unhexlify, fields[b"kept"].split(b",") if b"kept" in fields else ())
-        places.append(position._replace(earliest_field_ms=earliest_field_ms, kept_names=frozenset(kept_names)))
+        position = StreamPosition(
+            id=words[0],
+            offset=int(words[1]),
+            database=int(words[2]),
+            failures=int(fields.get(b"failures", 0)),
+            timed_hashes=int(fields.get(b"timed-hashes", 0)),
+            earliest_ms=int(fields.get(b"earliest", 0)),
+            suspects=int(fields.get(b"suspects", 0)),
+            earliest_field_ms=int(fields.get(b"earliest-field", FAR_MS)),
+            kept_names=frozenset(map(unhexlify, fields[b"kept"].split(b",") if b"kept" in fields else ())),
+        )
+        places.append(position)
     return places
 
 

@@ -90,7 +90,7 @@ class LeaderBalancer:
                 self._since_ns.pop(group, None)
             elif now_ns - self._since_ns.setdefault(group, now_ns) >= MIN_TENURE_NS and group not in moving:
                 self._since_ns[group] = now_ns
-                self._transfer_leadership(shard_ctx)
+                self.transfer_leadership(shard_ctx)
             if raft.leader is None or (
                 group in self._since_ns and self.preferred_leaders().get(group, raft.id) == raft.id
             ):
@@ -105,9 +105,9 @@ class LeaderBalancer:
         reason = next(compress(DRAWBACKS, shard_ctx.leadership.drawbacks(preferred)), "")
         if reason and preferred != self._node.id:
             raise CommandError(f"ERR {UNFIT_LEADER.message(group, node=preferred, reason=reason)}")
-        self._transfer_leadership(shard_ctx)
+        self.transfer_leadership(shard_ctx)
 
-    def _transfer_leadership(self, shard_ctx: ShardContext) -> None:
+    def transfer_leadership(self, shard_ctx: ShardContext) -> None:
         """Transfer a shard to its preferred leader, if that node has caught up and is fit to lead."""
         raft = shard_ctx.shard.raft
         preferred = self.preferred_leaders().get(shard_ctx.shard.group, raft.id)
