@@ -104,7 +104,7 @@ TAGS = {
     ),
     "UNFIT_LEADER": Explanation(
         "`REDRAFT BALANCE-LEADERS` has skipped a shard whose preferred leader cannot lead now. It balances the others.",
-        "Check `redraft status`. The shard moves by itself once that node has recovered.",
+        "Check `redraft status`, and retry once that node has recovered.",
     ),
     "STALE_SPLIT": Explanation("A migration began after the split was planned.", "Check `redraft shards`, then retry."),
     "VALUE_LOST": Explanation(

@@ -10,6 +10,7 @@ from typing import Any
 import redis
 from redis.exceptions import ClusterDownError
 
+from redraft.error_codes import UNFIT_LEADER
 from redraft.levels import NEWEST
 from redraft.testing import wait_until
 from support.certificates import Authority
@@ -71,6 +72,14 @@ class RealCluster:
     def ask(self, node: int, *words: object) -> Any:
         """Send a command over a node's persistent connection and return the reply."""
         return self._asking[node].execute_command(*words)  # type: ignore[no-untyped-call]
+
+    def balance_leaders(self) -> None:
+        """Start the transfers to the preferred leaders. One that has only just started gets its shards later."""
+        try:
+            self.ask(1, "REDRAFT", "BALANCE-LEADERS")
+        except redis.ResponseError as error:
+            if not UNFIT_LEADER.matches(error):
+                raise
 
     def info(self, node: int, section: str) -> dict[str, Any]:
         """Return one INFO section of a node."""

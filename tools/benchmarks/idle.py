@@ -196,7 +196,7 @@ def shards(directory: Path, options: argparse.Namespace) -> Results:
             for key, reply in zip(keys, replies, strict=True):
                 if reply != b"OK":
                     write(connection, key)
-        cluster.ask(1, "REDRAFT", "BALANCE-LEADERS")
+        cluster.balance_leaders()
         wait_for(
             lambda: leaders_balanced(cluster) and all_quiesced(cluster), "leaders are balanced and shards are quiesced"
         )

@@ -125,7 +125,7 @@ def running_cluster(directory: Path, nodes: int, shards: int) -> Iterator[System
         servers = tuple(cluster.start(node, *arguments) for node in cluster.ports)
         cluster.wait_settled()
         if shards > nodes > 1:
-            cluster.ask(1, "REDRAFT", "BALANCE-LEADERS")
+            cluster.balance_leaders()
             eventually(lambda: all(cluster.leaders(1).count(node) >= shards // nodes for node in cluster.ports))
         label = f"{nodes} node{'s' * (nodes > 1)}, {shards} shard{'s' * (shards > 1)}"
         yield System(label, cluster.ports[cluster.leader()], servers)

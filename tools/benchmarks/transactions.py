@@ -132,7 +132,7 @@ def main(argv: list[str]) -> None:
         cluster = RealCluster(Path(directory), options.nodes)
         stack.callback(cluster.stop)
         cluster.start_empty("--initial-shards", str(SHARDS), "--loglevel", "notice")
-        cluster.ask(1, "REDRAFT", "BALANCE-LEADERS")
+        cluster.balance_leaders()
         eventually(lambda: all(cluster.leaders(1).count(node) >= SHARDS // options.nodes for node in cluster.ports))
         ports = cycle(cluster.ports.values())
         clients = [stack.enter_context(socket.create_connection(("127.0.0.1", next(ports)))) for _ in range(CLIENTS)]

@@ -149,14 +149,14 @@ def _set_at_members(
 
     def reply() -> Any:
         listed = ", ".join(f"node {member} {problem}" for member, problem in problems.items())
-        return CommandError(f"ERR the change is incomplete: {listed}") if problems else OK
+        return CommandError(f"ERR CONFIG SET is incomplete: {listed}; repeat it later") if problems else OK
 
     return context.reply_after(ask, reply)
 
 
 @async_node_operation("config-set", list[tuple[bytes, bytes]], str, CHANGE)
 def _set_at_member(node: Node, pairs: list[tuple[bytes, bytes]], respond: Callable[[str], None]) -> None:
-    """Respond with an error reply, or with an empty string."""
+    """Respond with an error reply, or with an empty string after a success."""
     request = SetConfig(pairs)
 
     def on_result(error: CommandError | None) -> None:

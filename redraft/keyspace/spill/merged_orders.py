@@ -106,7 +106,7 @@ class MergedOrders:
 
     # By scan position.
 
-    def by_position(self, first: int, end: int, *, deleted_keys: int = 0) -> Iterator[tuple[list[int], list[bytes]]]:
+    def by_position(self, first: int, end: int, *, keys_to_delete: int = 0) -> Iterator[tuple[list[int], list[bytes]]]:
         """Like `Database.keys_between`. A caller that will delete the first keys passes their number. They are then
         read as one page, and the place where the first slot's spilled keys begin is remembered."""
         if (slot := self._maybe_first_slot(first, end)) is None:
@@ -116,7 +116,7 @@ class MergedOrders:
 
         def on_disk(start: bytes, count: int) -> Page:
             nonlocal page_end
-            page = self._spilled_positions(start, end, count, is_deleting=deleted_keys > 0)
+            page = self._spilled_positions(start, end, count, is_deleting=keys_to_delete > 0)
             page_end = min(end, int.from_bytes(page.following[:POSITION_BYTES]) + 1) if page.following else end
             return page
 
@@ -131,7 +131,7 @@ class MergedOrders:
             return Page(entries, None)
 
         held: list[bytes] = []
-        for batch in _merge((on_disk, in_memory), position_entry(first), min(LAST_PAGE, FIRST_PAGE + deleted_keys)):
+        for batch in _merge((on_disk, in_memory), position_entry(first), min(LAST_PAGE, FIRST_PAGE + keys_to_delete)):
             entries = held + batch
             cut = bisect_left(entries, entries[-1][:POSITION_BYTES]) if entries else 0
             held = entries[cut:]  # the next batch may have more keys at this position

@@ -227,7 +227,7 @@ class SpilledDatabase(Database):
         return self.count_by_slot().get(slot, 0)
 
     def _batches_to_delete(self, first: int, end: int, limit: int) -> Iterator[tuple[list[int], list[bytes]]]:
-        return self.spill.orders.by_position(first, end, deleted_keys=limit)
+        return self.spill.orders.by_position(first, end, keys_to_delete=limit)
 
     def random_key(self, random: Random) -> bytes | None:
         """The result depends only on `random` and the data, and not on which keys are in memory."""

@@ -75,6 +75,9 @@ def waitaof(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def _needs_barrier(context: SessionContext) -> bool:
-    """Whether an acknowledgement by this node or by a member may not imply an fsync."""
+    """Whether an acknowledgement by this node or by a member may not imply an fsync. A transaction cannot wait for a
+    barrier, so it considers only the present modes."""
     node = context.node
-    return any(map(node.network.fsync_modes.defers_fsync, (node.id, *node.config.metadata.nodes)))
+    modes = node.network.fsync_modes
+    is_deferring = modes.defers if context.in_transaction else modes.has_deferred
+    return any(map(is_deferring, (node.id, *node.config.metadata.nodes)))

@@ -131,6 +131,10 @@ class DurabilityWaits:
 
     def on_leadership_lost(self) -> None:
         """Leave all waits to the next leader, because only it knows the followers' progress."""
+        self.retry_all()
+
+    def retry_all(self) -> None:
+        """Execute the waiting commands again, with what is left of their timeouts."""
         for session in list(self.wanted):
             self._retry(session)
 

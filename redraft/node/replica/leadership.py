@@ -68,9 +68,6 @@ AGAIN_NS = 5_000_000_000
 """The initial backoff between leadership transfers. It doubles each time, because a failed attempt disrupts writes."""
 MAX_AGAIN_NS = 32 * AGAIN_NS
 
-DRAWBACKS = ("is unreachable", "is slow or lacks disk space", "has a skewed clock", "is building a search index")
-"""What can keep a node from being chosen as a leader, the worst first."""
-
 
 class Leadership:
     """A node's view of one shard's leadership. Maintains `is_ready_leader` and `holds_lease`."""
@@ -260,7 +257,7 @@ class Leadership:
 
     def resign(self, avoiding: Collection[NodeId] = (), preferring: NodeId = NO_NODE) -> None:
         """Transfer this shard and the metadata group, if this node leads them, to the best candidate."""
-        if any(self.drawbacks(preferring)):
+        if any(self.drawbacks(preferring).values()):
             preferring = NO_NODE
         for raft in (self._shard.raft, self._node.config.raft):
             if candidates := [peer for _, peer in self.transfer_candidates(raft) if peer not in avoiding]:
@@ -289,17 +286,17 @@ class Leadership:
             and node not in raft.amnesiac_peers
             and self._peers.linked(node)
         ]
-        return sorted(sorted(candidates, reverse=True), key=lambda each: self.drawbacks(each[1]))
+        return sorted(sorted(candidates, reverse=True), key=lambda each: [*self.drawbacks(each[1]).values()])
 
-    def drawbacks(self, peer: NodeId) -> tuple[bool, ...]:
-        """Whether each of `DRAWBACKS` is a reason to prefer another leader to a peer."""
+    def drawbacks(self, peer: NodeId) -> dict[str, bool]:
+        """The reasons to prefer another leader to a peer, the worst first, and whether each applies."""
         network = self._node.network
-        return (
-            not network.members.is_reachable(peer),
-            self._node.is_unfit_to_lead(peer),
-            self._wall_clocks.is_peer_skewed(peer),
-            peer in network.index_builds.peers(self._shard.group),
-        )
+        return {
+            "is unreachable": not network.members.is_reachable(peer),
+            "is slow or lacks disk space": self._node.is_unfit_to_lead(peer),
+            "has a skewed clock": self._wall_clocks.is_peer_skewed(peer),
+            "is building a search index": peer in network.index_builds.peers(self._shard.group),
+        }
 
     def _on_leader_changed(self, before: NodeId, term: Term) -> None:
         self.changed.emit()

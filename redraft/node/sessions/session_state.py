@@ -125,6 +125,10 @@ class ForwardingState(msgspec.Struct, eq=False):
     """The indexes of the shards to which it forwarded commands. Only their leaders can have a proxy session."""
     wait_began_ms: int = 0
     """When the next command first blocked, on the replicated clock, if under an earlier leader; otherwise 0."""
+    delayed_call: list[bytes] | None = None
+    """A blocking command that has had to wait for locks at this node."""
+    delayed_since_ns: int = 0
+    """When that wait began."""
     wait_token: int = 0
     """For a proxy session, the wait token that the origin node assigned to the next command; 0 for none."""
     recording: Recording | None = None

@@ -22,14 +22,12 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
-from itertools import compress
 
 from redraft.cluster.replica_placement import preferred_leaders
 from redraft.error_codes import UNFIT_LEADER
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, GroupId, NodeId, Term
 from redraft.node.connections import NodeConnections
-from redraft.node.replica.leadership import DRAWBACKS
 from redraft.node.shard_context import ShardContext
 from redraft.raft.errors import RaftError
 from redraft.sharding.placement.leader_transfer import HAND_OVER
@@ -100,27 +98,30 @@ class LeaderBalancer:
         """Unpin a shard and transfer it to its preferred leader. Raises CommandError if that node is unfit to lead."""
         shard_ctx.leadership.pinned_term = Term(0)
         self._unsettled.setdefault(shard_ctx)
-        group = shard_ctx.shard.group
-        preferred = self.preferred_leaders().get(group, self._node.id)
-        reason = next(compress(DRAWBACKS, shard_ctx.leadership.drawbacks(preferred)), "")
-        if reason and preferred != self._node.id:
-            raise CommandError(f"ERR {UNFIT_LEADER.message(group, node=preferred, reason=reason)}")
-        self.transfer_leadership(shard_ctx)
+        if drawback := self.transfer_leadership(shard_ctx):
+            group = shard_ctx.shard.group
+            message = UNFIT_LEADER.message(group, node=self.preferred_leaders()[group], reason=drawback)
+            raise CommandError(f"ERR {message}")
 
-    def transfer_leadership(self, shard_ctx: ShardContext) -> None:
-        """Transfer a shard to its preferred leader, if that node has caught up and is fit to lead."""
+    def transfer_leadership(self, shard_ctx: ShardContext) -> str:
+        """Transfer a shard to its preferred leader, if that node has caught up and is fit to lead. Returns why it is
+        unfit, or an empty string."""
         raft = shard_ctx.shard.raft
-        preferred = self.preferred_leaders().get(shard_ctx.shard.group, raft.id)
-        if preferred == raft.id or any(shard_ctx.leadership.drawbacks(preferred)):
-            return
-        if not any(
+        group = shard_ctx.shard.group
+        preferred = self.preferred_leaders().get(group, raft.id)
+        if preferred == raft.id:
+            return ""
+        for drawback, applies in shard_ctx.leadership.drawbacks(preferred).items():
+            if applies:
+                return drawback
+        if any(
             transferee == preferred and match >= raft.commit_index
             for match, transferee in shard_ctx.leadership.transfer_candidates(raft)
         ):
-            return
-        log.info("shard %d: transferring leadership to node %d to balance leaders", shard_ctx.shard.group, preferred)
-        with suppress(RaftError):
-            shard_ctx.leadership.transfer_leadership(raft, preferred)
+            log.info("shard %d: transferring leadership to node %d to balance leaders", group, preferred)
+            with suppress(RaftError):
+                shard_ctx.leadership.transfer_leadership(raft, preferred)
+        return ""
 
     def _resign_all(self, faster: list[NodeId]) -> None:
         """Transfer the groups that this node leads to faster nodes, even to those with skewed clocks. A group that has

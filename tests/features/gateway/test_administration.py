@@ -83,14 +83,14 @@ def test_a_setting_that_misses_a_member_is_reported(fleet: GatewayFleet) -> None
     say(fleet, client, "ACL SETUSER operator on >word ~* +@all", "AUTH operator word")
     fleet.unlink(client.world, 3)
     reply = str(*say(fleet, client, "CONFIG SET maxmemory 7000000"))
-    assert reply == "ERR the change is incomplete: node 3 is unreachable"
+    assert reply == "ERR CONFIG SET is incomplete: node 3 is unreachable; repeat it later"
     assert [fleet[member].settings.maxmemory for member in (1, 2, 3)] == [7000000, 7000000, 0]
 
     client.ask("CONFIG SET maxmemory 8000000")
     client.world.tick()
     fleet.unlink(client.world, 2)
     fleet.pass_time(100)
-    assert str(*client.replies()) == "ERR the change is incomplete: node 2 has not confirmed it, node 3 is unreachable"
+    assert "incomplete: node 2 has not confirmed it, node 3 is unreachable;" in str(*client.replies())
 
     fleet.unlink(client.world, 1)
     assert str(*say(fleet, client, "CONFIG SET maxmemory 1 maxclients 50")) == "CLUSTERDOWN no member answers"

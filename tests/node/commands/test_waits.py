@@ -166,6 +166,22 @@ def test_waitaof_forces_an_fsync_if_any_node_has_deferred_one(node: int, is_reli
     fleet.pass_time(500)
     written = raft.last_index
     assert (say(fleet, client, "WAITAOF 1 2 0"), raft.last_index) == ([[1, 2]], written + 1)
+    assert say(fleet, client, "MULTI", "WAITAOF 1 0 0", "EXEC")[-1] == [[1, 2]]
+
+
+@pytest.mark.parametrize("node", [1, 2])
+def test_a_waiting_waitaof_forces_an_fsync_once_a_node_defers_its_own(node: int) -> None:
+    fleet = Fleet()
+    fleet.elect()
+    client, raft = fleet[node].connect(), fleet[1].node.shards[0].shard.raft
+    fleet.pass_time(500)  # the feature level rises
+    fleet.cut_between(1, 3)
+    assert say(fleet, client, "SET k v", "WAITAOF 1 2 0") == [b"OK"]
+    written = raft.last_index
+    assert say(fleet, fleet[3].connect(), "CONFIG SET appendfsync no") == [b"OK"]
+    fleet.heal_between(1, 3)
+    fleet.pass_time(500)
+    assert (client.replies(), raft.last_index) == ([[1, 2]], written + 1)
 
 
 def test_a_barrier_waits_while_the_uncommitted_entries_are_exactly_at_their_limit() -> None:

@@ -108,9 +108,9 @@ LOCK_MUTATIONS = (
     directed("only-cuts-preempt", "a whole shard waits for a holder that waits elsewhere", "whole-shard-preempts",
              (BRANCHES, "preempts, is_whole)", "preempts)")),
     directed("whole-shards-always-preempt", "a series of DBSIZE calls starves a transaction", "whole-shard-preempts",
-             (LOCK_SET, "self._given_up.add(shard)", "pass")),
+             (LOCK_SET, "self._given_up[shard] = times + 1", "pass")),
     directed("whole-shards-preempt-once", "a second DBSIZE waits for a holder", "whole-shard-preempts",
-             (LOCK_SET, " or self._messenger.is_late(2 * claim.held_ticks):", ":")),
+             (LOCK_SET, "is_due = times == 0 or", "is_due = times == 0 or False and")),
     # Blocked commands.
     directed("linked-keys-not-locked", "a push serves a BLMOVE whose destination is locked", "linked-keys",
              ("node/replica/locks/waiter_keys.py", "return self._links.reach(keys)", "return keys")),

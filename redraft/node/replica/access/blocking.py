@@ -131,7 +131,10 @@ class Blocking:
         session.forwarding.wait_token = 0
         self._sessions[token] = session
         self._tokens[session] = token
-        self._calls[token] = BlockedCall(command, argv, node.clock.monotonic_ns(), began_ms)
+        is_delayed = session.forwarding.delayed_call is argv
+        since_ns = session.forwarding.delayed_since_ns if is_delayed else node.clock.monotonic_ns()
+        session.forwarding.delayed_call = None
+        self._calls[token] = BlockedCall(command, argv, since_ns, began_ms)
         self._registry.block(
             session,
             Blocked(
@@ -186,7 +189,7 @@ class Blocking:
             if reply.local and reply.argv != argv:
                 self._proxies.report_blocked(receiver.session, reply.argv)
             if reply.timeout_ms:
-                deadline_ns = self._node.clock.monotonic_ns() + reply.timeout_ms * 1_000_000
+                deadline_ns = since_ns + reply.timeout_ms * 1_000_000
                 self._timers[token] = self._registry.timers.at(deadline_ns, lambda: self._end(token, b"TIMEOUT"))
 
     def _on_served(self, ended: list[tuple[int, Any]]) -> None:

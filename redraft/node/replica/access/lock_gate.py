@@ -11,10 +11,8 @@ from collections.abc import Container, Hashable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import chain
-from typing import NamedTuple
 
 from redraft.commands import parse
-from redraft.commands.blocking_pops import with_remaining_timeout
 from redraft.commands.command import Command, Kind, Role
 from redraft.commands.lock_keys import Call, keys_of, keys_of_run, observed_keys, pushed_keys
 from redraft.commands.table import CommandTable
@@ -44,13 +42,6 @@ class Refusal(enum.Enum):
     """The commands belong to several clients, which must not wait together."""
 
 
-class _Wait(NamedTuple):
-    """A session's wait for its turn."""
-
-    blocked: Blocked
-    began_ns: int
-
-
 def _watched(session: Session) -> KeySet:
     """What EXEC needs for its watches. Even one that only reads must not be queued behind a lock on the whole shard."""
     return KeySet({*session.watch.records}, {(REQUESTS, b"")}) if session.watch.records else KeySet()
@@ -76,7 +67,7 @@ class LockGate:
         self._proxies = proxies
         self._turns: dict[Session, tuple[Turn, list[bytes]]] = {}
         """The sessions that wait or have just waited, each with its first command."""
-        self._members: dict[Turn, dict[Session, _Wait]] = {}
+        self._members: dict[Turn, dict[Session, Blocked]] = {}
         self._shareable: dict[Hashable, Turn] = {}
         """The turns that are not ready, by their keys."""
         self.awaiting_permit: Container[int] = ()
@@ -242,12 +233,21 @@ class LockGate:
         turn.queued_ticks = max(turn.queued_ticks, waited_ticks)
         blocked = Blocked(WaitKind.LOCK, on_cancel=partial(self._forget, session))
         self._turns[session] = turn, first
+        self._note_blocking(session, first)
         members = self._members.setdefault(turn, {})
-        members[session] = _Wait(blocked, self._clock.monotonic_ns())
+        members[session] = blocked
         self._registry.block(session, blocked)
         if len(members) == 1:
             turn.on_ready = partial(self._resume, turn)
             self._locks.enqueue(turn)
+
+    def _note_blocking(self, session: Session, argv: list[bytes]) -> None:
+        """Record when a blocking command has first waited here, since its timeout counts from then."""
+        command = command_of(self._table, argv)
+        state = session.forwarding
+        if command is not None and "blocking" in command.flags and state.delayed_call is not argv:
+            state.delayed_call = argv
+            state.delayed_since_ns = self._clock.monotonic_ns()
 
     def _narrow(self, turn: Turn) -> None:
         """Leave out a queue worker's own keys while they are free, so that all workers of the queue share the turn."""
@@ -258,22 +258,13 @@ class LockGate:
 
     def _resume(self, turn: Turn) -> None:
         self._stop_sharing(turn)
-        for session, wait in [*self._members.get(turn, {}).items()]:
-            if session.blocked is wait.blocked:
-                self._shorten_timeout(session, wait)
+        for session, blocked in [*self._members.get(turn, {}).items()]:
+            if session.blocked is blocked:
                 self._registry.unblock(session, NO_REPLY)
             else:
                 self._forget(session)
         self._resumed[turn] = None
         self._follow_resumed()
-
-    def _shorten_timeout(self, session: Session, wait: _Wait) -> None:
-        """Count a blocking command's wait for locks toward its own timeout."""
-        argv = self._turns[session][1]
-        command = command_of(self._table, argv)
-        if command is not None and "blocking" in command.flags:
-            waited_ms = (self._clock.monotonic_ns() - wait.began_ns) // 1_000_000
-            argv[:] = with_remaining_timeout(argv, waited_ms)  # the session's backlog has the same list
 
     def _forget_rerouted(self) -> None:
         """Input that arrived during a wait may send a session's commands to the coordinator or a shared batch instead.

@@ -11,7 +11,8 @@ in its way give up theirs. A pool that is next in line keeps its locks too. Thes
 progress depends only on the invariant.
 
 An attempt on single keys that still lacks a lock also gives way to any request for a whole shard. It does so
-again in that shard only after it has held the lock for half an election timeout, which suffices to get a free lock.
+again in that shard only after it has held the lock for half an election timeout. That time then doubles with each
+repetition, so it eventually covers the wait for the other locks.
 
 The leader's side is `participant/branches.py`. Shards are identified by their indexes, and a tick is a heartbeat
 interval.
@@ -94,8 +95,8 @@ class LockSet:
         self._first_preempted_tick: int | None = None
         """When a request with priority first asked for one of the locks. The attempt gives way for an election timeout
         from then."""
-        self._given_up: set[int] = set()
-        """The shards in which the attempt has given way to a request without priority. A series of those must not
+        self._given_up: dict[int, int] = {}
+        """How often the attempt has given way to a request without priority, by shard. A series of those must not
         starve it."""
         self._operations = operations
         self.ticks = self._reserved_ticks()
@@ -328,8 +329,10 @@ class LockSet:
 
     def _give_way_if_due(self, shard: int, claim: Claim) -> None:
         """Mark a lock that delays a request for the whole shard as preempted, unless it has only just been regained."""
-        if shard not in self._given_up or self._messenger.is_late(2 * claim.held_ticks):
-            self._given_up.add(shard)
+        times = self._given_up.get(shard, 0)
+        is_due = times == 0 or self._messenger.is_late(2 * claim.held_ticks // 2 ** (times - 1))
+        if is_due and not claim.is_preempted:
+            self._given_up[shard] = times + 1
             claim.is_preempted = True
 
     def _on_preempted(self, claim: Claim) -> None:
@@ -371,7 +374,8 @@ class LockSet:
         """Renew all requests, and give up on leaders that are silent, or too busy to grant a lock."""
         for shard, claim in list(self.claims.items()):
             claim.silent_ticks += 1
-            claim.held_ticks += shard in self.grants
+            if shard in self.grants:
+                claim.held_ticks += 1
             if claim.delays_whole_shard:
                 self._give_way_if_due(shard, claim)
             claim.blocked_ticks = claim.blocked_ticks + 1 if self._is_blocked(claim) else 0
