@@ -69,7 +69,8 @@ def test_reads_of_spilled_keys_have_the_usual_replies_and_leave_them_on_disk(wor
 
 
 def test_the_keys_in_use_stay_in_memory_while_new_ones_pass_through():
-    world, hot = World(), [f"k{number}" for number in range(0, KEYS, 10)]
+    world = World(flush_log_bytes=16_384)  # in scale with the cache, or unflushed values would fill all of it
+    hot = [f"k{number}" for number in range(0, KEYS, 10)]
     client = world.connect()
     fill(client)
     limit_keys(world.node, 600_000)
