@@ -110,7 +110,7 @@ class LockSet:
         self._is_read_only = True
         self._is_speculative = False
         self._feeds_waiter = False
-        self._watched = [operation.watched for operation in operations if operation.watched]
+        self._watched = []
         self.keys = KeySet()
         """The keys that the attempt has or waits for. Names that belong to no slot are locked in each of its shards."""
         self.max_added = 0
@@ -123,6 +123,8 @@ class LockSet:
             self._is_read_only &= operation.is_read_only or operation.declares_no_writes
             self._is_speculative |= operation.is_speculative
             self._feeds_waiter |= operation.feeds_waiter
+            if operation.watched:
+                self._watched.append(operation.watched)
         self.logs_nothing = self._is_read_only and not self._is_speculative
         """Whether the batch is certain to log nothing, so that shared locks suffice."""
         self._is_read_only |= operations[0].ignores_pauses
