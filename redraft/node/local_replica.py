@@ -70,6 +70,7 @@ class LocalReplica(ShardState):
         claim_timers = ClaimTimers(node, self, self.locks, self.clocks.now_ms)
         self.blocking = Blocking(node, self, self.access, self.proxies, claim_timers)
         self.durability_waits = DurabilityWaits(node.registry, node.clock, shard.raft)
+        node.network.fsync_modes.began_deferring.subscribe(self.durability_waits.retry_all)  # WAITAOF needs a barrier
         image_repair = ImageRepair(self, node.storage.image_repairs, self.leadership, storage, node.storage.integrity)
         self.flusher = Flusher(
             node,

@@ -109,7 +109,6 @@ class ShardContext(LocalDispatch):
         self.repair.started.subscribe(self.activate, self.request_drive, self.lifecycle.watch)
         self.repair.halted.subscribe(self.reads.reroute, self.blocking.retry_reads, self._node.slots_changed.call_all)
         self.locks.logged.subscribe(self._on_logged)
-        self._node.network.fsync_modes.began_deferring.subscribe(self.durability_waits.retry_all)  # for a barrier
         leadership = self.leadership
         for part in (
             self.delivery, self.blocking, self.forwarder, self.watches, self.reads, self.durability_waits,
