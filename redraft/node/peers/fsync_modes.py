@@ -33,7 +33,7 @@ class FsyncModes:
         queries.serve(DEFERS_FSYNC, self._record)
         peer_sync.connected.subscribe(self._on_connected)
         peer_sync.lost.subscribe(self._on_lost)
-        settings.on_change("appendfsync", self._on_mode_changed)
+        settings.on_change("appendfsync", self._on_setting_changed)
         if settings.appendfsync != "always":
             self._still_defers[own_id] = True
 
@@ -51,7 +51,7 @@ class FsyncModes:
         if is_new:
             self.began_deferring.emit()
 
-    def _on_mode_changed(self) -> None:
+    def _on_setting_changed(self) -> None:
         defers = self._settings.appendfsync != "always"
         if defers or self.has_deferred(self._own_id):
             self._record(self._own_id, defers)
